@@ -3,7 +3,7 @@
 
 use muster_benches::{cpu_time, describe_machine, is_measurement};
 use muster_coordinator_core::Planner;
-use muster_diagnosis::reports::{Reports, decode_report};
+use muster_diagnosis::reports::{Reports, Sender, decode_report};
 use muster_kinds::{Admission, AdmitContext, Resource, Runtimes};
 use muster_model::{JobId, MemberId, Millis, Namespace, NodeName, Resources, Timestamp, Uid};
 use muster_state::{
@@ -81,13 +81,8 @@ impl Leader {
             for ((id, replica), json) in self.state.replicas_of(job).zip(reports) {
                 if u64::from(id.rank.0) % REPORT_SECONDS == second % REPORT_SECONDS {
                     let health = decode_report(json).expect("a report");
-                    self.reports.add(
-                        &self.state,
-                        replica.node,
-                        (id, replica.fence),
-                        health,
-                        self.now,
-                    );
+                    let sender = Sender { node: replica.node, id, fence: replica.fence };
+                    self.reports.add(&self.state, sender, health, self.now);
                 }
             }
             for body in self.reports.round(&self.state, &nodes, self.now) {

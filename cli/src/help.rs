@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use clap::Command;
 use clap::builder::StyledStr;
+use clap::{Arg, Command};
 
 /// The examples. `[pipeline run]` starts those of a command, and each has a comment above it.
 const EXAMPLES: &str = include_str!("help/examples.txt");
@@ -24,8 +24,48 @@ const GROUPS: [(&str, &str); 9] = [
     ("About this program", "version completions"),
 ];
 
+const SEARCH_OPTIONS_HEADING: &str = "Options for a search";
+/// The headings of the options of `run` and `search`. Those that most users need come first, and
+/// the options of a search keep their own heading.
+const RUN_SECTIONS: [(Option<&str>, &str); 6] = [
+    (None, "name nodes gpus nproc_per_node auto_resume resume time env module detach"),
+    (
+        Some("Resources and scheduling"),
+        "cpus memory gpu_model node_selector topology queue priority preemptible after array",
+    ),
+    (
+        Some("Environment"),
+        "packages requirements python image no_install secret env_file export no_torchrun_env ray \
+         pty",
+    ),
+    (Some("Files"), "workspace fetch volume share workdir from no_record"),
+    (Some("Restarts"), "max_restarts restart_args hang_after signal no_warm_start"),
+    (Some("Output"), "quiet verbose output exit_code notify rm dry_run"),
+];
+
+/// Clap shows headings in the order of their first arguments, and `mut_arg` moves one to the end.
+fn arrange_run_options(mut command: Command) -> Command {
+    let is_of_search =
+        |it: &&Arg| it.get_help_heading() == Some(SEARCH_OPTIONS_HEADING) && !it.is_positional();
+    let of_search = command.get_arguments().filter(is_of_search).map(|it| it.get_id().to_string());
+    let of_search = Vec::from_iter(of_search).join(" ");
+    let mut sections = Vec::from(RUN_SECTIONS);
+    let position = if command.get_name() == "search" { 0 } else { sections.len() };
+    sections.insert(position, (Some(SEARCH_OPTIONS_HEADING), &of_search));
+    for (heading, ids) in sections {
+        for (order, id) in ids.split(' ').enumerate() {
+            command = command.mut_arg(id, |it| it.help_heading(heading).display_order(order));
+        }
+    }
+    command.mut_arg("command", |it| it.help_heading(None))
+}
+
 /// Returns the command line with its complete help.
 pub(crate) fn complete(root: Command) -> Command {
+    let root = root.mut_subcommands(|command| match command.get_name() {
+        "run" | "search" => arrange_run_options(command),
+        _ => command,
+    });
     let template = first_page(&root);
     add_examples(root, "", &sections().collect()).help_template(template)
 }

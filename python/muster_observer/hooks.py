@@ -25,6 +25,21 @@ OLDEST_TORCH = (2, 3)
 facts: dict[str, Any] = {}
 
 
+def note_step(step: int) -> None:
+    """Records a step as the framework counts it, for `muster_health::FrameworkSteps`."""
+    steps = facts.get("framework_steps")
+    first = step - 1
+    if steps and not steps["has_ended"] and step >= steps["last"]:
+        first = steps["first"]
+    # The reporter's thread may be reading the earlier one.
+    facts["framework_steps"] = {"first": max(first, 0), "last": step, "has_ended": False}
+
+
+def note_end_of_training(*_: Any, **__: Any) -> None:
+    if steps := facts.get("framework_steps"):
+        facts["framework_steps"] = {**steps, "has_ended": True}
+
+
 class UnsupportedVersion(Exception):
     """This version of torch lacks the hooks."""
 

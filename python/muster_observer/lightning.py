@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 
+from . import hooks
 from .logged import Logger
 
 TYPE_CHECKING = False
@@ -28,6 +29,13 @@ def attach(module: Any) -> None:
     logger.after(connector, "update_eval_step_metrics", values.end_evaluation_batch)
     logger.after(connector, "update_eval_epoch_metrics", values.end_evaluation_loader)
     logger.after(connector, "log_eval_end_metrics", values.end_evaluation)
+    logger.after(connector, "teardown", _end_run)
+
+
+def _end_run(*_: Any) -> None:
+    # Lightning also tears down while it handles an error or a signal.
+    if sys.exc_info()[0] is None:
+        hooks.note_end_of_training()
 
 
 class _Values:
@@ -51,6 +59,7 @@ class _Values:
             trainer.accumulate_grad_batches > 1 and trainer.fit_loop._should_accumulate()
         )
         if not is_accumulating:
+            hooks.note_step(int(trainer.fit_loop.epoch_loop._batches_that_stepped) + 1)
             self._send(trainer, self._bar, may_wait=True)
 
     def end_epoch(self, _: Any, connector: Any) -> None:

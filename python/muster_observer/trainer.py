@@ -33,7 +33,12 @@ def attach(module: Any) -> None:
             # A Trainer that only evaluates is at step 0.
             logger.log(state.global_step or logger.last_step, logs)
 
+    def end_step(_: Any, handler: Any, args: Any, state: Any, *__: Any, **___: Any) -> None:
+        hooks.note_step(int(state.global_step))
+
     folder = _OutputFolder()
+    logger.after(module.CallbackHandler, "on_step_end", end_step)
+    logger.after(module.CallbackHandler, "on_train_end", hooks.note_end_of_training)
     logger.after(module.CallbackHandler, "on_log", log)
     logger.after(module.CallbackHandler, "on_save", folder.note_save)
     logger.after(module.CallbackHandler, "on_step_end", folder.check_saves)

@@ -96,6 +96,17 @@ pub struct Signals {
     /// checkpoints that rank 0 has saved there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unshared_folder: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub framework_steps: Option<FrameworkSteps>,
+}
+
+/// The steps of the current training, as Trainer or Lightning counts them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FrameworkSteps {
+    /// The step at which this process has started: 0, or that of a checkpoint.
+    pub first: u64,
+    pub last: u64,
+    pub has_ended: bool,
 }
 
 /// How a process communicates with the others.

@@ -100,6 +100,13 @@ impl Definition for Notebook {
         } else {
             crate::pods::read(&template, PodRules::PLAIN, findings);
         }
+        let auto_resume = template
+            .field("metadata")
+            .field("annotations")
+            .field(muster_model::annotations::AUTO_RESUME);
+        if auto_resume.text().is_some() {
+            findings.note(auto_resume.path(), "has no effect on a notebook");
+        }
         let policy = spec.field("restartPolicy");
         if let Some(given) = policy.nonempty().filter(|policy| *policy != "Always") {
             let advice =

@@ -124,7 +124,8 @@ pub enum NoCheckpoint {
     NotRunning,
     /// Its program reports no steps.
     #[error(
-        "its program has not reported a step yet; it has to call muster.init() and muster.step()"
+        "its program has not reported a step yet; it needs --auto-resume, or has to call \
+         muster.init() and muster.step()"
     )]
     NoSteps,
     /// One of the job's nodes is unreachable.

@@ -37,6 +37,11 @@ impl FindingKind {
         Self::SeparateFolders,
     ];
 
+    /// Returns the kind with this name, which is also the reason of its event.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
+    }
+
     /// The name, such as `Deadlock`.
     pub fn as_str(self) -> &'static str {
         match self {

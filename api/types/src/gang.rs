@@ -18,6 +18,9 @@ use crate::template::{EnvTemplate, FileTemplate, Template};
 /// The file of a RayJob's replicas that their shims replace with the program that starts Ray.
 pub const RAY_LAUNCHER_PATH: &str = "/etc/muster-ray/launch.py";
 
+/// The list of an MPI job's hosts, which only its launcher has.
+pub const HOSTFILE: &str = "/etc/mpi/hostfile";
+
 /// The variable of a JAXJob that names its coordinator.
 pub const COORDINATOR_VARIABLE: &str = "COORDINATOR_ADDRESS";
 /// The same for a TrainJob with a JAX runtime.
@@ -232,6 +235,11 @@ impl GangSpec {
     /// beside it.
     pub fn is_own_replica(&self) -> bool {
         self.roles.iter().any(RoleSpec::has_job_identity)
+    }
+
+    /// Whether its replicas start and end one by one.
+    pub fn has_independent_replicas(&self) -> bool {
+        self.parallelism.is_some() || self.scheduling.array.is_some()
     }
 
     /// Whether the nodes supply the launcher of one of its roles.

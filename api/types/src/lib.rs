@@ -119,7 +119,7 @@ pub use event::{Event, EventReason, Severity};
 pub use exit::{Cause, Exit, ExitStatus, StartFailure};
 pub use field_error::{FieldError, FieldPath, Problem};
 pub use gang::{
-    COORDINATOR_VARIABLE, GangSpec, JAX_COORDINATOR_VARIABLE, Naming, RAY_LAUNCHER_PATH,
+    COORDINATOR_VARIABLE, GangSpec, HOSTFILE, JAX_COORDINATOR_VARIABLE, Naming, RAY_LAUNCHER_PATH,
     Rendezvous, RoleIndex, RoleName, RoleNaming, RoleSpec, SuccessRule,
 };
 pub use gpu_model::{has_gpu_model, names_gpu_model, selects_gpu_product};
@@ -168,7 +168,9 @@ pub use reason::Reason;
 pub use resources::{
     GpuVendor, ResourceName, Resources, WHOLE_GPU, parse_gpu_share, show_gpu_millis,
 };
-pub use restart::{RestartArguments, SetAside, UnfinishedQuote};
+pub use restart::{
+    AUTO_RESUME_VARIABLE, PatternScope, RestartArguments, SetAside, UnfinishedQuote, matches_name,
+};
 pub use scheduling::{ArrayPolicy, SchedulingPolicy, TopologyRequest};
 pub use secret_name::{matches_any_pattern, may_be_secret, names_a_secret};
 pub use security::SecurityContext;

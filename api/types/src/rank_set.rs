@@ -48,6 +48,19 @@ impl RankSet {
         self.ranges().flatten().map(Rank)
     }
 
+    /// Returns a text such as `1-3, 5 and 20 more`.
+    pub fn describe(&self, max_ranges: usize) -> String {
+        let named = self.ranges().take(max_ranges).map(|range| match range.len() {
+            1 => range.start.to_string(),
+            _ => format!("{}-{}", range.start, range.end - 1),
+        });
+        let named = Vec::from_iter(named).join(", ");
+        match self.ranges().skip(max_ranges).map(|range| range.len()).sum::<usize>() {
+            0 => named,
+            more => format!("{named} and {more} more"),
+        }
+    }
+
     pub fn union(&self, other: &Self) -> Self {
         Self::of_ranges(self.ranges().chain(other.ranges()))
     }

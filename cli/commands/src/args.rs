@@ -14,6 +14,7 @@ use crate::target::Target;
 
 /// Flags that every command accepts.
 #[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Global options")]
 pub struct Global {
     /// The coordinator, https://HOST:PORT, or several of its members, separated by commas.
     /// [default: the one from `muster login`, or the one that runs on this data directory]

@@ -1,4 +1,4 @@
-//! `--time`, `--signal`, `--hang-after`, `--max-restarts` and `--restart-args`.
+//! `--time`, `--signal`, and the options for restarts.
 
 use muster_model::annotations::ValueType;
 use muster_model::{BareNumber, EarlySignal, RestartArguments, parse_duration};
@@ -13,6 +13,7 @@ pub struct Limits {
     pub(crate) restarts: Option<u32>,
     pub(crate) hang_after: Option<String>,
     pub(crate) restart_arguments: Option<String>,
+    pub auto_resumes: bool,
     /// Whether restarts repeat the imports.
     pub(crate) restarts_cold: bool,
     /// How long the job is kept after it ends, if it must delete itself because the client has
@@ -71,6 +72,7 @@ impl Limits {
             hang_after: flags.hang_after.clone(),
             restarts_cold: flags.no_warm_start,
             restart_arguments,
+            auto_resumes: flags.auto_resume,
             ttl_seconds: None,
         }
     }

@@ -2,8 +2,8 @@
 //! which the agent starts the processes, an Indexed Job for an array, or a RayJob.
 
 use muster_model::annotations::{
-    FOLDER, GPU_FRACTION, HANG_AFTER, LAUNCHER, ORIGIN, RESTART_ARGS, RUN, SIGNAL, SPREAD,
-    SUBMIT_DIR, TMP_INPUTS, TORCHRUN_ENV, WARM, WORKSPACE, Workspace,
+    AUTO_RESUME, FOLDER, GPU_FRACTION, HANG_AFTER, LAUNCHER, ORIGIN, RESTART_ARGS, RUN, SIGNAL,
+    SPREAD, SUBMIT_DIR, TMP_INPUTS, TORCHRUN_ENV, WARM, WORKSPACE, Workspace,
 };
 use muster_model::{JobOrigin, show_gpu_millis};
 use serde_json::{Map, Value, json};
@@ -256,6 +256,9 @@ impl TrainingSpec {
         }
         if let Some(time) = &self.limits.hang_after {
             template["metadata"]["annotations"][HANG_AFTER] = time.as_str().into();
+        }
+        if self.limits.auto_resumes {
+            template["metadata"]["annotations"][AUTO_RESUME] = "true".into();
         }
         if self.limits.restarts_cold {
             template["metadata"]["annotations"][WARM] = "false".into();

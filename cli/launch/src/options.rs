@@ -123,8 +123,12 @@ pub struct Program {
     /// counts as a failure. [default: only warn]
     #[arg(long, value_name = "TIME", conflicts_with = "pty")]
     pub hang_after: Option<String>,
+    /// Save the training of an unmodified Trainer or Lightning script, and continue it after any
+    /// restart.
+    #[arg(long, conflicts_with_all = ["array", "pty", "ray"])]
+    pub auto_resume: bool,
     /// Arguments to add at every restart, for a program that resumes from its own files only when
-    /// told to: '--init_from=resume'.
+    /// told to: '--init_from=resume', or '--ckpt={newest:out/*.pt}' for the last one that it wrote.
     #[arg(long, value_name = "ARGS", allow_hyphen_values = true)]
     pub restart_args: Option<String>,
     /// Disable warm restarts, which keep a standby process with the program's imports in memory.

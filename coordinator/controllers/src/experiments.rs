@@ -31,7 +31,7 @@ use muster_tuning::Search;
 use serde_json::Value;
 
 use crate::controller::{Controller, Outcome, View};
-use crate::trials::metric_of;
+use crate::trials::{metric_of, objective_curves};
 use error::StartError;
 pub use observation::WaitReasons;
 use status::Tally;
@@ -264,21 +264,16 @@ impl Experiment<'_> {
         ];
         let silent = self.trials_in(TrialPhase::MetricsUnavailable);
         tally.unavailable >= MAX_SILENT_TRIALS
-            && JobOptions::of(self.object).run.is_some()
-            && !phases.into_iter().flat_map(|phase| self.trials_in(phase)).any(has_reported)
             && silent.filter(|key| self.has_measured_instead(key, name)).count()
                 >= MAX_SILENT_TRIALS
+            && !phases.into_iter().flat_map(|phase| self.trials_in(phase)).any(has_reported)
     }
 
     /// Whether a trial has a curve of several points, or a value with a name like `objective`. A
     /// program that skips an invalid combination has neither, and rightly reports nothing.
     fn has_measured_instead(&self, trial: &ObjectKey, objective: &str) -> bool {
-        let state = self.view.state;
-        let curves = state.tables().objects.get(trial).and_then(|trial| {
-            let Owned::Job(id) = state.owned(&trial.uid).next()? else { return None };
-            state.curves(id)
-        });
-        curves.is_some_and(|curves| {
+        let trial = self.view.state.tables().objects.get(trial);
+        trial.and_then(|trial| objective_curves(self.view, &trial.uid)).is_some_and(|curves| {
             curves.iter().any(|(_, curve)| curve.points.len() > 1)
                 || nearest(objective, curves.iter().map(|(name, _)| name)).is_some()
         })

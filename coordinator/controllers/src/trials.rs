@@ -5,11 +5,14 @@ mod metrics;
 mod status;
 mod stopping;
 
+use std::borrow::Cow;
+
 use muster_kinds::ResourceStatus;
 use muster_kinds::experiments::{
     ConditionType, ExperimentStatus, Match, TrialPhase, TrialSpec, TrialStatus, find_match,
 };
-use muster_model::{EnvSource, EnvVar, JobId, JobPhase, Millis, Uid};
+use muster_model::curves::JobCurves;
+use muster_model::{EnvSource, EnvVar, JobId, JobOrigin, JobPhase, Millis, Uid};
 use muster_state::{CreateJob, FailJob, Feature, Owned, Step};
 
 use crate::admission::{AdmissionError, admit_job};
@@ -229,4 +232,11 @@ fn keeps_job(view: &View<'_>, spec: &TrialSpec, has_failed: bool) -> bool {
     status
         .best()
         .is_none_or(|best| value.is_some_and(|value| spec.objective.is_better(value, best)))
+}
+
+/// Returns the curves of a trial from the command line, any of which can be the objective.
+pub(crate) fn objective_curves<'v>(view: &View<'v>, trial: &Uid) -> Option<Cow<'v, JobCurves>> {
+    let Owned::Job(id) = view.state.owned(trial).next()? else { return None };
+    let origin = view.state.job(id)?.gang.roles.first()?.pod.options().origin();
+    if origin == JobOrigin::CommandLine { view.state.curves(id) } else { None }
 }

@@ -90,25 +90,14 @@ fn plural(fact: &str) -> String {
 pub(crate) fn name_ranks(processes: &[Process<'_>]) -> String {
     let ranks = processes.iter().map(|process| process.signals.rank.0);
     let ranks = RankSet::of_ranges(ranks.map(|rank| rank..rank.saturating_add(1)));
-    let mut parts = Vec::new();
-    let mut unnamed = ranks.len();
-    for range in ranks.ranges().take(MAX_RANGES) {
-        unnamed -= range.end - range.start;
-        parts.push(match range.end - 1 {
-            last if last == range.start => last.to_string(),
-            last => format!("{}-{last}", range.start),
-        });
-    }
-
     let noun = if ranks.len() == 1 { "rank" } else { "ranks" };
-    let more = if unnamed > 0 { format!(" and {unnamed} more") } else { String::new() };
     let node = match processes {
         [first, others @ ..] if others.iter().all(|other| other.node == first.node) => {
             format!(" ({})", first.node)
         }
         _ => String::new(),
     };
-    format!("{noun} {}{more}{node}", parts.join(", "))
+    format!("{noun} {}{node}", ranks.describe(MAX_RANGES))
 }
 
 pub(crate) fn duration(span: Millis) -> String {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_health::ReplicaHealth;
 use muster_model::finding::FindingKind;
 use muster_model::run_summary::PLACEHOLDER_COMMAND;
-use muster_model::{Fence, GangPhase, JobId, Millis, NodeId, Rank, ReplicaId, Timestamp};
+use muster_model::{Fence, GangPhase, HOSTFILE, JobId, Millis, NodeId, Rank, ReplicaId, Timestamp};
 use muster_state::{Body, Feature, Job, Judgement, State, Survivor};
 
 use crate::{Gang, Replica, judge};
@@ -18,6 +18,17 @@ const SCAN_INTERVAL: Millis = Millis(15_000);
 /// The least time that such a job gets to begin its training.
 const MIN_STARTUP_TIME: Millis = Millis(60_000);
 
+/// A program may try its optimizer before it starts to train.
+const MIN_TRAINING_STEPS: u64 = 3;
+
+/// The replica that a report is about, and the node that has sent it.
+#[derive(Debug, Clone, Copy)]
+pub struct Sender {
+    pub node: NodeId,
+    pub id: ReplicaId,
+    pub fence: Fence,
+}
+
 /// A gang, or one replica of a job whose replicas are independent.
 type GangKey = (JobId, Option<Rank>);
 
@@ -27,6 +38,8 @@ pub struct Reports {
     gangs: BTreeMap<GangKey, GangReports>,
     /// The unfinished jobs that have reported, or were warned because they have not.
     noticed: BTreeSet<JobId>,
+    /// The last step of each unfinished training of Trainer or Lightning, also in a job that waits.
+    reached: BTreeMap<ReplicaId, (Fence, u64)>,
     next_scan: Option<Timestamp>,
 }
 
@@ -47,29 +60,35 @@ pub fn decode_report(json: &[u8]) -> Option<ReplicaHealth> {
 }
 
 /// Returns the gang of a replica, unless its report comes from another node or generation.
-fn gang_of(state: &State, node: NodeId, id: ReplicaId, fence: Fence) -> Option<(GangKey, Fence)> {
+fn gang_of(state: &State, Sender { node, id, fence }: Sender) -> Option<(GangKey, Fence)> {
     let spec = &state.job(id.job)?.gang;
     let replica = state.replica(id)?;
     let is_current = replica.node == node
         && replica.fence == fence
         && replica.survivor != Survivor::Paused
         && !replica.phase.is_exited();
-    let is_independent = spec.parallelism.is_some() || spec.scheduling.array.is_some();
-    let index = is_independent.then_some(id.rank);
+    let index = spec.has_independent_replicas().then_some(id.rank);
     (is_current && !spec.is_service()).then_some(((id.job, index), state.fence_of(id.job, index)?))
 }
 
 impl Reports {
-    /// Keeps what a node reports about its replica with this fence.
+    /// Keeps a report. Returns the warning that it causes.
     pub fn add(
         &mut self,
         state: &State,
-        node: NodeId,
-        (id, fence): (ReplicaId, Fence),
+        sender: Sender,
         health: ReplicaHealth,
         now: Timestamp,
-    ) {
-        let Some((key, fence)) = gang_of(state, node, id, fence) else { return };
+    ) -> Option<Body> {
+        let (key, fence) = gang_of(state, sender)?;
+        let id = sender.id;
+        let has_steps = health.processes.iter().any(|it| it.signals.steps >= MIN_TRAINING_STEPS);
+        let warning = if has_steps && state.awaits_auto_resume(id.job) {
+            Some(Body::WarnNotAutoResumed(id.job))
+        } else {
+            self.find_lost_steps(sender, &health)
+        };
+
         let new = || GangReports {
             fence,
             latest: BTreeMap::new(),
@@ -87,18 +106,27 @@ impl Reports {
         if state.meta().level.supports(Feature::Findings) {
             self.noticed.insert(id.job);
         }
+        warning
+    }
+
+    /// Compares the step at which a generation starts with the last one of the generation before.
+    fn find_lost_steps(&mut self, sender: Sender, health: &ReplicaHealth) -> Option<Body> {
+        let signals = health.processes.iter().map(|process| &process.signals);
+        let steps = signals.filter(|it| it.rank.0 == 0).find_map(|it| it.framework_steps)?;
+        let (fence, reached) = if steps.has_ended {
+            self.reached.remove(&sender.id)?
+        } else {
+            self.reached.insert(sender.id, (sender.fence, steps.last))?
+        };
+        let lost = Body::WarnLostSteps { job: sender.id.job, reached, restarted_at: steps.first };
+        (fence != sender.fence && steps.first < reached).then_some(lost)
     }
 
     /// Returns what must be committed before a replica's exit, if that may end its job. Only the
     /// first exit, that of rank 0 and the last one are judged, because a gang may be large.
-    pub fn before_exit(
-        &mut self,
-        state: &State,
-        node: NodeId,
-        (id, fence): (ReplicaId, Fence),
-        now: Timestamp,
-    ) -> Option<Body> {
-        let (key, fence) = gang_of(state, node, id, fence)?;
+    pub fn before_exit(&mut self, state: &State, sender: Sender, now: Timestamp) -> Option<Body> {
+        let (key, fence) = gang_of(state, sender)?;
+        let id = sender.id;
         let gang = self.gangs.get_mut(&key).filter(|gang| gang.fence == fence)?;
         gang.exited.insert(id.rank);
         let is_last = key.1.is_some()
@@ -139,6 +167,7 @@ impl Reports {
 
         if now >= *self.next_scan.get_or_insert(now.plus(SCAN_INTERVAL)) {
             self.next_scan = None;
+            self.reached.retain(|id, _| state.job(id.job).is_some());
             commands.extend(self.find_unobserved(state, connected, now));
         }
         commands
@@ -187,7 +216,7 @@ fn replicas(
 fn has_rendezvous(job: &Job) -> bool {
     job.gang.roles.iter().any(|role| {
         role.env.iter().any(|variable| variable.name == "PET_NNODES")
-            || role.files.iter().any(|file| file.path == "/etc/mpi/hostfile")
+            || role.files.iter().any(|file| file.path == HOSTFILE)
     })
 }
 

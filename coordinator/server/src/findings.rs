@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_diagnosis::reports::{Reports, decode_report};
+use muster_diagnosis::reports::{Reports, Sender, decode_report};
 use muster_driver::{Clock, Driver, DriverError};
 use muster_model::NodeId;
 use muster_proto::v1 as wire;
@@ -23,16 +23,14 @@ pub(crate) fn note(
     node: NodeId,
     report: &wire::Report,
 ) -> Option<Body> {
-    let replica = convert::replica(report.replica)?;
+    let (id, fence) = convert::replica(report.replica)?;
+    let sender = Sender { node, id, fence };
     match report.what.as_ref()? {
         What::Health(json) => {
             let health = decode_report(json)?;
-            reports.lock().add(&driver.applied(), node, replica, health, Clock.now());
-            None
+            reports.lock().add(&driver.applied(), sender, health, Clock.now())
         }
-        What::Exited(_) => {
-            reports.lock().before_exit(&driver.applied(), node, replica, Clock.now())
-        }
+        What::Exited(_) => reports.lock().before_exit(&driver.applied(), sender, Clock.now()),
         _ => None,
     }
 }

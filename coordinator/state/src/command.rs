@@ -57,6 +57,10 @@ pub enum Body {
     Judge(Box<crate::Judgement>),
     /// A job with `hang-after` has run for that long without an observed training.
     WarnUnobserved(JobId),
+    /// A job with auto-resume makes optimizer steps, although no process has joined.
+    WarnNotAutoResumed(JobId),
+    /// A Trainer or Lightning script has started again before the step that it had reached.
+    WarnLostSteps { job: JobId, reached: u64, restarted_at: u64 },
     /// An agent opened a session.
     RegisterNode(RegisterNode),
     /// An agent has learned the addresses of the members.

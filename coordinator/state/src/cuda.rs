@@ -34,7 +34,7 @@ fn role_and_node<'d>(draft: &'d Draft<'_>, id: ReplicaId) -> Option<(&'d RoleSpe
 /// Returns how many replicas with GPUs have to run at the same time.
 pub(crate) fn concurrent_gpu_replicas(draft: &Draft<'_>, job: JobId) -> u32 {
     let spec = &draft.expect_job(job).gang;
-    if spec.scheduling.array.is_some() || spec.parallelism.is_some() {
+    if spec.has_independent_replicas() {
         return 1;
     }
     let without_gpus = spec.roles.iter().filter(|role| !role.uses_gpus());

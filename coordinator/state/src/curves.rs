@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use muster_model::curves::{CurveReport, JobCurves};
+use muster_model::curves::{Axis, CurveReport, JobCurves};
 use muster_model::{Curves, JobId, ReplicaId};
 
 use crate::draft::Draft;
@@ -32,6 +32,10 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &CurveRe
         None => take_from_timeline(draft, id.job),
     };
     curves.record(replica.fence.generation, replica.node, report);
+    // A single point may be an evaluation before the training.
+    if curves.iter().any(|(_, curve)| curve.axis != Axis::Report && curve.points.len() > 1) {
+        crate::auto_resume::warn_if_unused(draft, id.job);
+    }
     if draft.curves(id.job) != Some(&curves) {
         draft.set_curves(id.job, Some(curves));
     }

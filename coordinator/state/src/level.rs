@@ -136,6 +136,8 @@ pub enum Feature {
     Archive,
     /// Jobs whose replicas are placed one by one.
     Arrays,
+    /// Auto-resume, and patterns in the arguments for restarts.
+    AutoResume,
     /// Checkpoints, and the timeline of a job that reports its steps.
     Checkpoints,
     /// Copies of checkpoints between nodes, without a storage.
@@ -344,7 +346,8 @@ impl Feature {
             | Self::SignInTimes
             | Self::EarlierRuns
             | Self::Downloads => Level::V0_5,
-            Self::CudaNeeds
+            Self::AutoResume
+            | Self::CudaNeeds
             | Self::DataDetails
             | Self::Findings
             | Self::Observations
@@ -386,6 +389,7 @@ impl fmt::Display for Feature {
         f.write_str(match self {
             Self::Archive => "the retention of finished jobs",
             Self::Arrays => "arrays",
+            Self::AutoResume => "auto-resume",
             Self::Checkpoints => "checkpoints",
             Self::Accounts => "separate accounts for users",
             Self::CheckpointReplication => "copies of its checkpoints on other nodes",

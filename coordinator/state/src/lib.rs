@@ -16,6 +16,7 @@
 mod accounts;
 mod archive;
 mod array;
+mod auto_resume;
 mod change;
 mod codec;
 mod command;

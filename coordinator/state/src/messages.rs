@@ -20,7 +20,7 @@ fn subject(draft: &Draft<'_>, job: JobId) -> String {
     draft.expect_job(job).key.to_string()
 }
 
-fn origin(draft: &Draft<'_>, job: JobId) -> JobOrigin {
+pub(crate) fn origin(draft: &Draft<'_>, job: JobId) -> JobOrigin {
     let role = draft.expect_job(job).gang.roles.first();
     role.map(|role| role.pod.options().origin()).unwrap_or_default()
 }
@@ -421,11 +421,12 @@ pub(crate) fn restarting(
     );
     let record = draft.expect_job(job);
     if draft.base.may_start_over(record) && !record.inherits_checkpoints() {
-        let setting = origin(draft, job).choose(RESTART_ARGS, "--restart-args");
-        message += &format!(
-            " Muster knows no checkpoint, so the program may start from the beginning; if it needs \
-             arguments to resume, set {setting}."
-        );
+        message += " Muster knows no checkpoint, so the program may start from the beginning";
+        if !draft.base.auto_resumes(record) {
+            let setting = origin(draft, job).choose(RESTART_ARGS, "--restart-args");
+            message += &format!("; if it needs arguments to resume, set {setting}");
+        }
+        message.push('.');
     }
     condition_event(
         draft,

@@ -2,7 +2,10 @@
 //! restarts. Without them it may start from the beginning, so its files are set aside first.
 
 use muster_model::annotations::RESUME;
-use muster_model::{Generation, JobOrigin, MergeOrder, RestartPolicy, RoleSpec, SetAside};
+use muster_model::{
+    AUTO_RESUME_VARIABLE, EnvTemplate, Generation, JobOrigin, MergeOrder, PatternScope,
+    RestartPolicy, RoleSpec, SetAside, Template, Timestamp,
+};
 
 use crate::level::Feature;
 use crate::owners::Owned;
@@ -53,17 +56,21 @@ impl State {
     /// Changes the role that a replica is launched with, according to its earlier starts.
     pub(crate) fn adapt_to_restart(&self, job: &Job, replica: &Replica, role: &mut RoleSpec) {
         MergeOrder::set(self.merge_order(job, replica).as_ref(), &mut role.pod.annotations);
+        if self.auto_resumes(job) {
+            let name = AUTO_RESUME_VARIABLE.into();
+            role.main_env.push(EnvTemplate { name, value: Template::text("1"), user_wins: false });
+        }
 
         if replica.index.is_some() {
             // The generation of an index counts its own runs.
             if replica.fence.generation > Generation(1) {
-                role.add_restart_arguments();
+                add_restart_arguments(role, job.created);
             }
             return;
         }
 
         let Some(earlier) = self.earlier_starts(job) else { return };
-        role.add_restart_arguments();
+        add_restart_arguments(role, earlier.first);
         if self.may_start_over(job) {
             let resumed = self.status(job.id).and_then(|status| status.started);
             let is_resumed = resumed.is_some_and(|resumed| resumed > earlier.latest);
@@ -96,6 +103,12 @@ impl State {
             let estimate = EarlierStarts { first: job.created, latest: job.created };
             (gang.generation > Generation(1)).then_some(estimate)
         }
+    }
+}
+
+fn add_restart_arguments(role: &mut RoleSpec, since: Timestamp) {
+    if role.add_restart_arguments().is_some_and(|added| added.patterns().next().is_some()) {
+        PatternScope { since, ..PatternScope::default() }.add_to(&mut role.pod.annotations);
     }
 }
 

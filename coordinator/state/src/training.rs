@@ -163,6 +163,7 @@ pub(crate) fn on_generation_preparing(draft: &mut Draft<'_>, job: JobId) {
 
 /// Called when a generation's processes start.
 pub(crate) fn on_generation_opened(draft: &mut Draft<'_>, job: JobId) {
+    crate::auto_resume::warn_of_old_versions(draft, job);
     edit(draft, job, |edit| match edit.draft.expect_status(job).phase {
         JobPhase::Restarting => edit.await_replicas(),
         // The program may have been replaced while the job was suspended.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_diagnosis::reports::MAX_REPORT_AGE;
 use muster_driver::Clock;
-use muster_health::{ProcessHealth, ProcessState};
+use muster_health::{Membership, ProcessHealth, ProcessState};
 use muster_model::finding::FindingPhase;
 use muster_model::{Millis, Rank, RankSet, ReplicaId};
 use muster_state::Job;
@@ -64,13 +64,14 @@ pub(super) fn findings(view: View<'_>, job: &Job) -> Vec<Value> {
 /// Returns the ranks in groups of equal ones, the odd ones first.
 pub(super) fn ranks(view: View<'_>, job: &Job) -> Value {
     let now = Clock.now();
-    let is_independent = job.gang.parallelism.is_some();
+    let is_independent = job.gang.has_independent_replicas();
     let indexes = job.gang.roles.first().and_then(|role| role.pod.options().array_indexes());
     let mut groups: BTreeMap<Position, Vec<Member<'_>>> = BTreeMap::new();
     for (rank, at, health) in view.health.lock().of_job(job.id) {
         let Some(replica) = view.state.replica(ReplicaId { job: job.id, rank }) else { continue };
         let index = indexes.as_ref().and_then(|indexes| indexes.get(rank.0)).unwrap_or(rank.0);
-        for process in &health.processes {
+        let processes = health.processes.iter();
+        for process in processes.filter(|it| it.signals.membership != Membership::Launcher) {
             let mut position = position(process);
             if replica.phase.is_exited() {
                 position.activity = Activity::Ended;
@@ -121,15 +122,10 @@ fn position(process: &ProcessHealth) -> Position {
 
 fn row(position: &Position, members: &[Member<'_>]) -> Value {
     let numbers: RankSet = members.iter().map(|member| Rank(member.number)).collect();
-    let ranges = numbers.ranges().take(MAX_RANGES).map(|range| match range.len() {
-        1 => range.start.to_string(),
-        _ => format!("{}-{}", range.start, range.end - 1),
-    });
-    let more = numbers.ranges().nth(MAX_RANGES).map(|_| "…".to_owned());
     let node = members.first().and_then(|member| member.node);
     let steps = || members.iter().map(|member| member.steps);
     json!({
-        "ranks": ranges.chain(more).collect::<Vec<_>>().join(", "),
+        "ranks": numbers.describe(MAX_RANGES),
         "count": members.len(),
         "node": if members.iter().all(|member| member.node == node) { node } else { None },
         "steps": [steps().min(), steps().max()],

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use muster_model::{EnvTemplate, GangSpec, Part, Rank, RoleIndex, Roster};
+use muster_model::{EnvTemplate, GangSpec, HOSTFILE, Part, Rank, RoleIndex, Roster};
 use serde_json::{Map, Value, json};
 
 use crate::dependents::{Dependent, IfExists};
@@ -16,7 +16,6 @@ use crate::pod::{Pod, items, nonempty};
 use crate::pod_template::list;
 
 const FOLDER: &str = "/etc/mpi/";
-const HOSTFILE: &str = "/etc/mpi/hostfile";
 const REMOTE_SHELL: &str = "/etc/mpi/kubexec.sh";
 const KUBECTL_FOLDER: &str = "/opt/kube";
 const ROOT_SSH_FOLDER: &str = "/root/.ssh";

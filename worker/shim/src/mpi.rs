@@ -6,15 +6,12 @@ pub(crate) mod host_name;
 pub(crate) mod launcher;
 pub(crate) mod lost_daemons;
 
-use muster_model::LaunchSpec;
+use muster_model::{HOSTFILE, LaunchSpec};
 
 pub use launcher::{
     DEVICE_VARIABLES, ENVIRONMENT_DIR_VARIABLE, LAUNCHER_VARIABLE, LauncherFacts, MPI_LAUNCHERS,
 };
 pub use lost_daemons::{DaemonFailure, watch_daemon};
-
-/// The list of hosts, which only the Launcher has.
-const HOSTFILE: &str = "/etc/mpi/hostfile";
 
 /// Whether the replica is the one that runs `mpirun`.
 pub(crate) fn is_launcher(spec: &LaunchSpec) -> bool {

@@ -29,6 +29,7 @@ mod gpu_probe;
 mod health;
 mod metrics;
 mod mpi;
+mod newest;
 mod notebook;
 mod probing;
 mod service;

@@ -1,15 +1,19 @@
-//! Warns about arguments for restarts that would not reach the program.
+//! Warns about settings for restarts that would not reach the program.
 
 #[cfg(test)]
 mod tests;
 
-use muster_model::annotations::RESTART_ARGS;
+use muster_model::annotations::{AUTO_RESUME, RESTART_ARGS};
 use muster_model::{FieldPath, GangSpec, JobOrigin, RestartArguments, RoleSpec};
 
 use super::launcher::inline_script;
 use crate::parse::findings::Findings;
 
 pub(crate) fn check(gang: &GangSpec, findings: &mut Findings) {
+    if let Err(reason) = gang.auto_resumes() {
+        let warning = format!("{AUTO_RESUME} has no effect, because {reason}");
+        findings.note(&FieldPath::root().field("spec"), warning);
+    }
     for role in &gang.roles {
         let Some(problem) = problem(gang, role) else { continue };
         let setting = match role.pod.options().origin() {
@@ -27,6 +31,9 @@ fn problem(gang: &GangSpec, role: &RoleSpec) -> Option<String> {
     };
     if arguments.words.is_empty() {
         return None;
+    }
+    if arguments.line.matches("{newest:").count() > arguments.patterns().count() {
+        return Some("takes one {newest:PATTERN} in an argument, with its closing brace".into());
     }
     if gang.parallelism.is_some() && gang.size() > 1 && gang.scheduling.array.is_none() {
         return Some("has no effect on pods that take turns; use completionMode Indexed".into());

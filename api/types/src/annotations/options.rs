@@ -189,6 +189,11 @@ impl<'a> PodOptions<'a> {
         self.text(keys::OBSERVE) != Some("false")
     }
 
+    /// Whether Muster's callback is to be attached to Trainer and Lightning.
+    pub fn asks_for_auto_resume(self) -> bool {
+        self.text(keys::AUTO_RESUME) == Some("true")
+    }
+
     /// Whether the node observes what a run in place reads and writes.
     pub fn records_files(self) -> bool {
         self.is_observed() && self.text(keys::RECORD_FILES) != Some("false")

@@ -206,6 +206,13 @@ keys! {
         description: "Send the program a signal this many seconds (60 if omitted) before \
             `activeDeadlineSeconds` ends, and before a preemption stops it, such as `USR1@60`.",
     }
+    AUTO_RESUME = "muster.dev/auto-resume" {
+        scopes: POD,
+        value_type: ValueType::Flag,
+        default: "`false`",
+        description: "[Save and resume](../guides/checkpoints.md) an unmodified Trainer or \
+            Lightning script. On one template, it applies to the whole job.",
+    }
     RESTART_ARGS = "muster.dev/restart-args" {
         scopes: POD,
         value_type: ValueType::Text,

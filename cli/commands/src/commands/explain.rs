@@ -8,6 +8,7 @@ use clap::Args;
 use muster_apimachinery::{age, rfc3339};
 use muster_client::{Client, JobPhases as _, api};
 use muster_model::ErrorCode;
+use muster_model::finding::FindingKind;
 use serde_json::json;
 
 use self::owners::Explanation;
@@ -45,9 +46,16 @@ const PAGES: &[(&str, &str)] = pages![
     "M5001", "M5002", "M5003", "M5004", "M5005", "M5006", "M5007", "M5008", "M5009",
 ];
 
-/// Returns the documentation page of an error code.
-pub(super) fn page(code: &str) -> Option<&'static str> {
-    PAGES.iter().find(|(known, _)| known.eq_ignore_ascii_case(code)).map(|(_, page)| *page)
+/// Returns the documentation page of an error code, or the meaning of a finding.
+pub(super) fn page(name: &str) -> Option<String> {
+    if let Some(kind) = FindingKind::named(name) {
+        return Some(format!(
+            "{kind}: {}. `muster explain JOB` shows the evidence and what to try, and \
+             docs/guides/findings.md describes all findings.",
+            kind.headline()
+        ));
+    }
+    PAGES.iter().find(|(code, _)| code.eq_ignore_ascii_case(name)).map(|(_, page)| (*page).into())
 }
 
 pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Failure> {
@@ -275,7 +283,7 @@ mod tests {
             let has_code = codes.iter().any(|code| name == format!("{code}.md"));
             assert!(has_code || name == INDEX, "{name} has no code");
         }
-        assert!(page("m1001").is_some());
+        assert!(page("m1001").is_some() && page("Deadlock").is_some());
         assert!(page("M9999").is_none());
     }
 }

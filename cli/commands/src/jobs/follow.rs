@@ -263,7 +263,7 @@ impl Follower {
         let is_in_status = ["Manifest", "Failed", "FailedScheduling", "Restarting"]
             .iter()
             .any(|r| text("reason").ends_with(r))
-            || FindingKind::ALL.iter().any(|kind| kind.as_str() == text("reason"));
+            || FindingKind::named(text("reason")).is_some();
         let is_ours = event["involvedObject"]["uid"] == *self.job.uid;
         let is_outdated = timestamp(text("lastTimestamp"))
             .is_some_and(|last| last.0 / 1000 < self.summary.started_ms / 1000);

@@ -5,10 +5,10 @@ use muster_kinds::experiments::{
     UNAVAILABLE,
 };
 use muster_kinds::rfc3339;
-use muster_model::{JobOrigin, Metric, ReplicaId, ReplicaPhase, Sample, Severity, Timestamp};
+use muster_model::{Metric, ReplicaId, ReplicaPhase, Sample, Severity, Timestamp};
 use muster_state::{Notice, Step};
 
-use super::{job_of, metric_of, metrics};
+use super::{job_of, metric_of, metrics, objective_curves};
 use crate::controller::View;
 
 /// Returns the step that stores a status, with an event for the phase that the trial enters.
@@ -140,13 +140,8 @@ fn explain_missing(spec: &TrialSpec, view: &View<'_>) -> String {
     format!("expected {expected}{}", closest.unwrap_or_default())
 }
 
-/// Names the curves of a trial from the command line, any of which can be the objective.
 fn describe_curves(spec: &TrialSpec, view: &View<'_>) -> Option<String> {
-    let job = view.state.job(job_of(view)?)?;
-    if job.gang.roles.first()?.pod.options().origin() != JobOrigin::CommandLine {
-        return None;
-    }
-    let curves = view.state.curves(job.id)?;
+    let curves = objective_curves(view, &view.object.uid)?;
     let names: Vec<String> = curves.iter().map(|(name, _)| format!("{name:?}")).collect();
     let objective = &spec.objective.objective_metric_name;
     Some(format!("the curve {objective:?}, but the trial has {}", names.join(", ")))

@@ -84,7 +84,7 @@ fn current_warnings(state: &State, id: JobId) -> Vec<String> {
     let current = state
         .events_of(id)
         .filter(|event| event.severity == Severity::Warning && event.last >= opened)
-        .filter(|event| FindingKind::ALL.iter().all(|kind| kind.as_str() != event.reason.0));
+        .filter(|event| FindingKind::named(&event.reason.0).is_none());
     let mut warnings: Vec<_> =
         current.rev().take(MAX_LISTED).map(|event| event.message.clone()).collect();
     warnings.reverse();

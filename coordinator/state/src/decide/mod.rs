@@ -87,6 +87,14 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         Body::ReportReplicas(reports) => Ok(report_replicas::decide(draft, reports)),
         Body::Judge(judgement) => Ok(findings::decide(draft, judgement)),
         Body::WarnUnobserved(job) => Ok(findings::warn_unobserved(draft, *job)),
+        Body::WarnNotAutoResumed(job) => {
+            crate::auto_resume::warn_if_unused(draft, *job);
+            Ok(Accepted::Done)
+        }
+        Body::WarnLostSteps { job, reached, restarted_at } => {
+            crate::auto_resume::report_lost_steps(draft, *job, *reached, *restarted_at);
+            Ok(Accepted::Done)
+        }
         Body::RegisterNode(register) => register_node::decide(draft, register),
         Body::NodeMembers(update) => Ok(node_members::decide(draft, update)),
         Body::CutOff(cut) => Ok(cut_off::decide(draft, cut)),

@@ -127,14 +127,14 @@ fn exited(
     ReplicaPhase::Exited { exit, at: draft.now }
 }
 
-/// Records a notice. Identical notices from several ranks are merged into one event, which names
-/// the first rank.
+/// Records a notice. Identical notices from several ranks or generations are merged into one
+/// event, which names the first rank.
 fn record_notice(draft: &mut Draft<'_>, id: ReplicaId, text: &str) {
     let gang = &draft.expect_job(id.job).gang;
     let message_from = |rank| format!("{}: {text}", gang.rank_name(rank));
     let message = message_from(id.rank);
     let mut notices =
-        draft.newest_events(id.job).into_iter().take_while(|event| event.reason.0 == EVENT_REASON);
+        draft.newest_events(id.job).into_iter().filter(|event| event.reason.0 == EVENT_REASON);
     match notices
         .find(|event| event.message == message_from(event.rank.unwrap_or(id.rank)))
         .cloned()

@@ -102,16 +102,12 @@ fn rates(gang: &GangSpec) -> Vec<UsageRate> {
     gang.roles.iter().map(|role| UsageRate::of(&role.pod.request(), role.gpu_share())).collect()
 }
 
-fn has_independent_replicas(job: &Job) -> bool {
-    job.gang.parallelism.is_some() || job.gang.scheduling.array.is_some()
-}
-
 impl<'d> Ledger<'d, '_> {
     /// A gang has one allocation, under its rank 0. Independent replicas have one each.
     fn update_job(&mut self, id: JobId, moves: &[Move]) {
         let draft = self.draft;
         let Some(job) = draft.job(id).or(draft.base.job(id)) else { return };
-        if has_independent_replicas(job) {
+        if job.gang.has_independent_replicas() {
             for &Move { id, new, .. } in moves {
                 self.close(id);
                 self.open(id, job, new.as_slice());
@@ -153,7 +149,7 @@ impl<'d> Ledger<'d, '_> {
             return;
         }
 
-        let replica = if has_independent_replicas(job) { draft.replica(key) } else { None };
+        let replica = if job.gang.has_independent_replicas() { draft.replica(key) } else { None };
         let index = replica.map(|replica| {
             let options = job.gang.role(replica.role).pod.options();
             options.array_index(key.rank.0).unwrap_or(key.rank.0)
@@ -192,7 +188,7 @@ impl<'d> Ledger<'d, '_> {
     /// When the wait for a new allocation began. The indexes of an array wait from its submission.
     fn queued_since(&self, key: ReplicaId, job: &Job) -> Option<Timestamp> {
         let base = self.draft.base;
-        if !has_independent_replicas(job) {
+        if !job.gang.has_independent_replicas() {
             return base
                 .gang(job.id)
                 .filter(|gang| gang.phase == GangPhase::Waiting)

@@ -20,6 +20,7 @@ pub(super) fn succeed(draft: &mut Draft<'_>, job: JobId) {
     if matches!(draft.expect_status(job).phase, JobPhase::Starting | JobPhase::Restarting) {
         replica::mark_running(draft, job);
     }
+    crate::auto_resume::warn_if_unused(draft, job);
     if draft.expect_job(job).gang.has_next_step() {
         return steps::end(draft, job);
     }

@@ -1,7 +1,7 @@
 //! Findings, from the reports in the leader's memory to the stored records and restarts.
 
-use muster_diagnosis::reports::{Reports, decode_report};
-use muster_model::annotations::HANG_AFTER;
+use muster_diagnosis::reports::{Reports, Sender, decode_report};
+use muster_model::annotations::{AUTO_RESUME, HANG_AFTER};
 use muster_model::finding::FindingKind::{self, NotFinite, RankStopped};
 use muster_model::finding::FindingPhase::{self, Current, Past, Resolved};
 use muster_model::notification::{NOTIFICATIONS, NotificationSpec, WEBHOOKS};
@@ -35,6 +35,10 @@ impl Leader {
     }
 
     fn with(version: &str, shape: &Shape, hang_after: Option<&str>) -> Self {
+        Self::annotated(version, shape, hang_after.map(|time| (HANG_AFTER, time)))
+    }
+
+    fn annotated(version: &str, shape: &Shape, annotation: Option<(&str, &str)>) -> Self {
         let mut world = World::with_scheduler(&[64], version);
         for name in ["alarm", "end"] {
             let key = ObjectKey {
@@ -60,7 +64,7 @@ impl Leader {
         create.manifest =
             json!({"metadata": {"annotations": {"muster.dev/notify": notify}}}).to_string();
         let annotations = &mut create.gang.roles[0].pod.annotations;
-        annotations.extend(hang_after.map(|time| (HANG_AFTER.to_owned(), time.to_owned())));
+        annotations.extend(annotation.map(|(key, value)| (key.to_owned(), value.to_owned())));
         world.command(Body::Apply(manifests)).into_result().unwrap();
         world.settle();
         let job = world.state.job_id(&key("train")).unwrap();
@@ -86,12 +90,22 @@ impl Leader {
         json!({"processes": [{"signals": signals, "state": state}]})
     }
 
-    fn report(&mut self, rank: u32, health: Health) {
-        let health = decode_report(self.health(rank, health).to_string().as_bytes()).unwrap();
+    fn sender(&self, rank: u32) -> Sender {
         let id = self.id(rank);
-        let World { state, now, .. } = &self.world;
-        let replica = state.replica(id).unwrap();
-        self.reports.add(state, replica.node, (id, replica.fence), health, *now);
+        let replica = self.world.state.replica(id).unwrap();
+        Sender { node: replica.node, id, fence: replica.fence }
+    }
+
+    fn report(&mut self, rank: u32, health: Health) {
+        self.send(rank, &self.health(rank, health));
+    }
+
+    fn send(&mut self, rank: u32, health: &Value) {
+        let health = decode_report(health.to_string().as_bytes()).unwrap();
+        let sender = self.sender(rank);
+        if let Some(body) = self.reports.add(&self.world.state, sender, health, self.world.now) {
+            self.world.command(body).into_result().unwrap();
+        }
     }
 
     /// Lets 3 s pass and the first ranks report. Returns how many commands the leader submits.
@@ -114,9 +128,8 @@ impl Leader {
     fn succeed(&mut self, rank: u32, health: Health) -> bool {
         self.report(rank, health);
         let id = self.id(rank);
-        let World { state, now, .. } = &self.world;
-        let replica = state.replica(id).unwrap();
-        let command = self.reports.before_exit(state, replica.node, (id, replica.fence), *now);
+        let sender = self.sender(rank);
+        let command = self.reports.before_exit(&self.world.state, sender, self.world.now);
         let reply = command.map(|body| self.world.command(body));
         self.world.end(id, ExitStatus::Code(0));
         reply.is_some()
@@ -202,7 +215,12 @@ fn reports_of_other_nodes_and_generations_are_dropped() {
     let fence = leader.world.state.replica(id).unwrap().fence;
     for (node, fence) in [(old.node, old.fence), (NodeId(99), fence)] {
         let health = decode_report(leader.health(0, Nan).to_string().as_bytes()).unwrap();
-        leader.reports.add(&leader.world.state, node, (id, fence), health, leader.world.now);
+        leader.reports.add(
+            &leader.world.state,
+            Sender { node, id, fence },
+            health,
+            leader.world.now,
+        );
     }
     assert_eq!(leader.round(&[]), 0);
     assert_eq!(leader.reports.of_job(leader.job).count(), 0);
@@ -291,4 +309,36 @@ fn hang_after_warns_once_where_it_cannot_work() {
     assert_eq!(leader.findings(), []);
     assert_eq!(leader.world.gang_phase(leader.job), GangPhase::Running);
     assert_eq!(leader.events("Manifest"), 1);
+}
+
+#[test]
+fn auto_resume_warns_once_unless_a_process_has_joined() {
+    for (joins, health) in [(false, Some(Fine)), (false, None), (true, Some(Fine))] {
+        let mut leader = Leader::annotated("0.6.0", &Shape::ddp(1), Some((AUTO_RESUME, "true")));
+        if joins {
+            let Sender { node, id, fence } = leader.sender(1);
+            leader.world.report(node, id, fence, Reported::Training(Box::default()));
+        }
+        leader.rounds(2, health.as_slice());
+        assert_eq!(leader.events("NotAutoResumed"), u32::from(!joins && health.is_some()));
+        leader.world.end(leader.id(1), ExitStatus::Code(0));
+        leader.world.end(leader.id(0), ExitStatus::Code(0));
+        assert_eq!(leader.events("NotAutoResumed"), u32::from(!joins));
+    }
+}
+
+#[test]
+fn only_a_start_before_the_last_step_of_an_unfinished_training_loses_steps() {
+    let mut leader = Leader::new(&Shape::ddp(1));
+    for (first, last, has_ended, count) in
+        [(0, 70, false, 0), (50, 80, false, 1), (80, 90, true, 1), (0, 9, false, 1)]
+    {
+        let steps = json!({"first": first, "last": last, "has_ended": has_ended});
+        for _ in 0..2 {
+            leader.send(0, &json!({"processes": [{"signals": {"framework_steps": steps}}]}));
+        }
+        assert_eq!(leader.events("StepsLost"), count);
+        crate::own_checkpoints::suspend_and_resume(&mut leader.world);
+        leader.world.settle();
+    }
 }

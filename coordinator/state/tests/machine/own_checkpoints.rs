@@ -1,6 +1,6 @@
 //! Restarts of programs whose checkpoints Muster does not know.
 
-use muster_model::annotations::{FOLDER, ORIGIN, RESTART_ARGS};
+use muster_model::annotations::{AUTO_RESUME, FOLDER, ORIGIN, RESTART_ARGS};
 use muster_model::{
     Ack, CheckpointId, ConditionType, ExitStatus, JobId, JobOrigin, JobPhase, MergeOrder,
     MergeTask, Millis, Rank, ReplicaId, RestartPolicy, SetAside, Shards, TrainingReport,
@@ -265,5 +265,23 @@ fn only_a_step_beyond_the_earlier_ones_is_progress() {
         });
 
         assert_eq!(runs, expected);
+    }
+}
+
+#[test]
+fn auto_resume_on_an_old_agent_only_warns() {
+    for (version, is_supported) in [("0.5.0", false), ("0.6.0", true)] {
+        let mut world = World::with_scheduler(&[64], version);
+        announce(&mut world, "0.6.0").unwrap();
+        let Body::Apply(mut manifests) = world.create("train", &Shape::ddp(1)) else { panic!() };
+        let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+        create.gang.roles[1].pod.annotations.insert(AUTO_RESUME.into(), "true".into());
+        world.command(Body::Apply(manifests)).into_result().unwrap();
+        world.settle();
+
+        let job = world.state.job_id(&key("train")).unwrap();
+        assert_eq!(world.state.awaits_auto_resume(job), is_supported);
+        let has_warned = world.state.events_of(job).any(|event| event.reason.0 == "AgentTooOld");
+        assert_eq!(has_warned, !is_supported);
     }
 }

@@ -25,6 +25,7 @@ mod orphans;
 mod prepare;
 mod refused_logins;
 mod replica;
+mod sent_matches;
 mod set_aside;
 mod shared;
 mod shim_link;

@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use muster_agent_core::launch::{self, Inputs, Toolbox, value_of};
-use muster_model::{ContainerSpec, GenerationContext, LaunchSpec, Peer};
+use muster_model::{ContainerSpec, GenerationContext, HOSTFILE, LaunchSpec, Peer};
 use serde::{Deserialize, Serialize};
 
-use super::HOSTFILE;
 use crate::failure::Failure;
 use crate::monitor::Bind;
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::PathBuf;
 
+use muster_model::AUTO_RESUME_VARIABLE;
 use muster_proto::v1 as wire;
 use rustix::process::Pid;
 use rustix::pty::{OpenptFlags, grantpt, ioctl_tiocgptpeer, openpt, unlockpt};
@@ -108,7 +109,12 @@ impl Supervisor {
             defaults.extend(self.prepare_remote_shell(index, &folder));
         }
 
-        let overrides = self.kernel_variables(index);
+        let mut overrides = self.kernel_variables(index);
+        // A training that a user starts beside the job's must not join it.
+        let mut main_env = self.launch.spec.role.main_env.iter();
+        if !open.own_tmp && main_env.any(|variable| variable.name == AUTO_RESUME_VARIABLE) {
+            overrides.insert(AUTO_RESUME_VARIABLE.into(), "0".into());
+        }
         let command = Command { argv: &open.command, defaults, overrides };
         let process = ProcessContext { opened: self.opened.as_ref(), local_rank: 0 };
         let container = self.container(index);

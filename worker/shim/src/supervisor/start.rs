@@ -402,6 +402,7 @@ impl Supervisor {
     fn start_all(&mut self, context: &GenerationContext) -> Result<(), Failure> {
         self.start_store(context)?;
         self.write_generation_files(context)?;
+        self.resolve_patterns()?;
         self.close_other_gpus()?;
         if let Some(interpreters) = &mut self.interpreters {
             interpreters.open();

@@ -1,5 +1,6 @@
 //! The files in `/etc/mpi`: the host lists and the remote shell.
 
+pub(crate) use muster_model::HOSTFILE;
 use muster_model::{Part, PeerPart, RoleIndex, Template};
 
 use super::WORKER;
@@ -7,7 +8,6 @@ use crate::jobs::injection::{Injection, peers};
 use crate::jobs::kind::Job;
 use crate::jobs::roles::{self, ReplicaSpec};
 
-pub(crate) const HOSTFILE: &str = "/etc/mpi/hostfile";
 pub(super) const DISCOVER_SCRIPT: &str = "/etc/mpi/discover_hosts.sh";
 /// The remote shell, which takes a host and a command. The name comes from upstream's v1.
 pub(crate) const RSH: &str = "/etc/mpi/kubexec.sh";

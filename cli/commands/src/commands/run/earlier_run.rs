@@ -88,12 +88,12 @@ impl EarlierRun {
     /// said that it resumes by itself.
     pub(super) fn is_meant_to_continue(&self) -> bool {
         self.summary.phase() == Some(JobPhase::Failed) && self.summary.exit_code == 0
-            || self.has_restart_arguments()
+            || self.has_annotation(RESTART_ARGS)
     }
 
-    fn has_restart_arguments(&self) -> bool {
+    pub(super) fn has_annotation(&self, key: &str) -> bool {
         let path = "/spec/pytorchReplicaSpecs/Worker/template/metadata/annotations";
-        self.manifest.pointer(path).is_some_and(|all| all[RESTART_ARGS].is_string())
+        self.manifest.pointer(path).is_some_and(|all| all[key].is_string())
     }
 
     /// The working directory.
@@ -139,7 +139,7 @@ impl EarlierRun {
         // Any other program may find checkpoints of its own among the job's files.
         if !run.has_checkpoint()
             && !run.has_sent_folder()
-            && !run.has_restart_arguments()
+            && !run.has_annotation(RESTART_ARGS)
             && training::status(client, &run.job).await?.is_some_and(|it| it.uses_module())
         {
             let message = format!(

@@ -94,6 +94,8 @@ async fn run_again(
     }
 
     training.env.extend(earlier.inherited());
+    // Without it, the program would not find the run's checkpoints.
+    training.limits.auto_resumes |= earlier.has_annotation(muster_model::annotations::AUTO_RESUME);
     training.name.clone_from(&earlier.job.name);
     if let Some(run) = options.run {
         run.clone_into(&mut training.run);
@@ -239,8 +241,8 @@ pub(super) async fn warn_if_ignored(client: &Client, job: &api::Ref) {
     if has_checkpoint && status.has_ignored_checkpoints() {
         print_message(format!(
             "warning: {} has not called muster.init(), which returns the checkpoint of --resume, \
-             so it may have started from the beginning; a program with its own checkpoints resumes \
-             through its own option, after `--`",
+             so it may have started from the beginning; add --auto-resume if the run had it. A \
+             program with its own checkpoints resumes through its own option, after `--`",
             job.name
         ));
     }

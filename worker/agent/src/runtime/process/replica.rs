@@ -30,6 +30,7 @@ use super::merge;
 use super::models;
 use super::observed_run::Watch;
 use super::prepare::{self, Environments, Purpose, StartedShim};
+use super::sent_matches;
 use super::set_aside;
 use super::shared::{Handle, Key, NextStart, Orders, Shared};
 use super::shim_link::ShimLink;
@@ -303,11 +304,13 @@ impl Replica {
 
         folder::reopen(&self.shared, &spec).await?;
         let spec = set_aside::protect_files(&self.shared, self.key, spec, owner).await?;
-        let spec =
+        let submitted = spec.submit_dir.clone();
+        let mut spec =
             folder::materialize(&self.shared, self.key, spec, owner, order.is_some()).await?;
         if let Some(order) = &order {
             merge::run(&self.shared, &spec, order, chosen).await?;
         }
+        sent_matches::exclude(&self.shared, &mut spec, submitted, owner).await?;
         Ok(spec)
     }
 

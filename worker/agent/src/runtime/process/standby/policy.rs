@@ -45,6 +45,10 @@ pub(super) fn delay_for(launch: &Launch, delay: Option<Millis>) -> Result<Millis
         (launch.spec.metrics.is_some(), "it is a trial or a pipeline step"),
         (plan.engine.is_some() || plan.image.is_some(), "it runs from an image"),
         (kept_tmp::named::is_restored(launch), "it gets its temporary files back when it restarts"),
+        (
+            role.restart_arguments_with_patterns().is_some(),
+            "its next arguments depend on its files",
+        ),
         (!pod.init_containers.is_empty(), "its init containers have to run before its imports"),
     ];
     if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {
