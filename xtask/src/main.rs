@@ -13,6 +13,7 @@ mod skips;
 mod style;
 mod suite;
 mod tree;
+mod untyped;
 mod verify;
 mod versions;
 

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{Findings, style};
+use crate::{Findings, style, untyped};
 
 const MAX_FILE_LINES: usize = 800;
 const GENERATED: &str = "proto/generated";
@@ -25,10 +25,21 @@ pub(crate) fn check(root: &Path) -> Findings {
     let dependencies =
         fs::read_to_string(root.join("docs/development/dependencies.md")).unwrap_or_default();
     findings.extend(undocumented(root, &dependencies));
+    let mut sources = Vec::new();
     for path in tracked_files(root) {
-        findings.extend(check_file(root, &path));
+        findings.extend(check_name(&path));
         findings.extend(missing_pages(root, &path));
+        let is_rust = path.extension().is_some_and(|extension| extension == "rs");
+        // A tracked file that no longer exists is being deleted.
+        if is_rust
+            && !path.starts_with(GENERATED)
+            && let Ok(text) = fs::read_to_string(root.join(&path))
+        {
+            findings.extend(check_source(&path, &text));
+            sources.push((path, text));
+        }
     }
+    findings.extend(untyped::check(root, &sources));
     findings
 }
 
@@ -38,7 +49,7 @@ fn tracked_files(root: &Path) -> Vec<PathBuf> {
     text.unwrap_or_default().lines().map(PathBuf::from).collect()
 }
 
-fn check_file(root: &Path, path: &Path) -> Findings {
+fn check_name(path: &Path) -> Findings {
     let mut findings = Vec::new();
     for part in path.components().filter_map(|part| part.as_os_str().to_str()) {
         let stem = part.split('.').next().unwrap_or(part);
@@ -46,13 +57,11 @@ fn check_file(root: &Path, path: &Path) -> Findings {
             findings.push(format!("{}: {stem:?} says nothing about a purpose", path.display()));
         }
     }
+    findings
+}
 
-    if path.extension().is_none_or(|extension| extension != "rs") || path.starts_with(GENERATED) {
-        return findings;
-    }
-
-    // A tracked file that no longer exists is being deleted.
-    let Ok(text) = fs::read_to_string(root.join(path)) else { return findings };
+fn check_source(path: &Path, text: &str) -> Findings {
+    let mut findings = Vec::new();
     let lines = text.lines().count();
     if lines > MAX_FILE_LINES {
         findings.push(format!(
@@ -61,7 +70,7 @@ fn check_file(root: &Path, path: &Path) -> Findings {
         ));
     }
 
-    findings.extend(style::check(path, &text));
+    findings.extend(style::check(path, text));
     if path.starts_with("xtask") {
         return findings;
     }
