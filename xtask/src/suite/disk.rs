@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-/// Below this amount, a coordinator or an environment that a test creates may not fit.
-const MIN_FREE_MEBIBYTES: u64 = 1024;
+/// A node leaves the last 2 GiB of its disk unused. The rest is for what a test creates.
+const MIN_FREE_MEBIBYTES: u64 = 3 * 1024;
 
 /// Fails if the disk of the temporary directory is nearly full. Every test with a cluster would
 /// then fail, but only after its timeout.
