@@ -119,6 +119,7 @@ nav:
           - reference/runs.md
           - reference/training/workspaces.md
           - reference/training/environments.md
+          - reference/training/auto-resume.md
           - reference/training/checkpoints.md
           - reference/training/restarts.md
           - reference/training/warm-starts.md

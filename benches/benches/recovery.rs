@@ -1,9 +1,10 @@
 //! Measures the cost of a step and of a barrier; the time from `kill -9` of a rank to the next step
 //! of all ranks, compared with `torchrun --max-restarts`; and the goodput of a Trainer script that
-//! loses a rank every minute. The trainings have default settings and the full environment.
+//! loses a rank every minute. The trainings have default settings and the full environment, and
+//! the Trainer script has `--auto-resume`.
 //!
 //! Arguments select parts: `barriers`, `restarts`, `goodput`, and `steps` for the speed of an
-//! undisturbed training. Without any, all parts run.
+//! undisturbed training. Without any, all parts run. `trainer` runs only that script's restarts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,7 @@ use muster_tests::{Job, TeamCluster, until_within};
 use serde_json::Value;
 
 const BENCHES: &str = env!("CARGO_MANIFEST_DIR");
+const TRAINER: &str = "recovery_trainer.py";
 const RANK_COUNT: usize = 2;
 /// Long enough for a standby to be prepared.
 const RESTART_INTERVAL: Duration = Duration::from_secs(25);
@@ -101,6 +103,9 @@ fn submit(cluster: &Cluster, name: &str, launcher: &str, script: &str) -> PathBu
     let folder = cluster.path().join(name);
     fs::create_dir(&folder).expect("room");
     let mut run = cluster.muster(&["run", "--detach", "--name", name, "--image", "python"]);
+    if script.ends_with(TRAINER) {
+        run.arg("--auto-resume");
+    }
     run.args(["--packages", TeamCluster::PACKAGES]).args(launcher.split(' ')).arg(script);
     timed(run.current_dir(&folder));
     folder
@@ -111,6 +116,9 @@ fn restarts(cluster: &Cluster) {
     let launched = format!("-- torchrun --standalone --nproc-per-node {RANK_COUNT}");
     let cases = [("ddp", "ddp", 0), ("ddp-with-workers", "ddp", 4), ("trainer", "trainer", 0)];
     for (name, script, workers) in cases {
+        if !is_selected("restarts") && !is_selected(name) {
+            continue;
+        }
         let script = format!("{BENCHES}/scripts/recovery_{script}.py");
         let limit = if workers > 0 { "--memory 4G " } else { "" };
         let mut theirs = None;
@@ -135,7 +143,7 @@ fn programs_beside(torch: &Path) -> PathBuf {
 
 /// The steps take long enough to include the preparation of a standby.
 fn steps(cluster: &Cluster) {
-    let script = format!("{BENCHES}/scripts/steps.py");
+    let script = format!("{BENCHES}/scripts/{TRAINER}");
     let count = rounds(400).to_string();
     let result = |folder: &Path| {
         let text = fs::read_to_string(folder.join("result")).expect("rank 0 has written it");
@@ -172,7 +180,7 @@ fn job_times(cluster: &Cluster, name: &str) -> [f64; 2] {
 fn goodput(cluster: &Cluster) {
     let name = "goodput";
     let every = if is_measurement() { GOODPUT_INTERVAL } else { Duration::ZERO };
-    let script = format!("{BENCHES}/scripts/recovery_trainer.py");
+    let script = format!("{BENCHES}/scripts/{TRAINER}");
     let folder =
         submit(cluster, name, &format!("--nproc-per-node {RANK_COUNT} -- python"), &script);
     stepped(&folder, 0);
@@ -203,7 +211,7 @@ fn main() {
     if is_selected("goodput") {
         goodput(&cluster);
     }
-    if is_measurement() && is_selected("restarts") {
+    if is_measurement() {
         restarts(&cluster);
     }
 }

@@ -27,6 +27,9 @@ optimizer = torch.optim.Adam(model.parameters())
 
 resume = muster.init(hang_after=60)
 if resume:
+    # DDP changes the order of its sums after its first backward pass. Make that pass now, so that
+    # three or more ranks round as they did before the restart.
+    model(torch.zeros(1, 16)).sum().backward()
     state = torch.load(resume.path("state.pt"))
     net.load_state_dict(state["model"])
     optimizer.load_state_dict(state["optimizer"])

@@ -30,6 +30,7 @@ from . import _process_groups, _values
 from ._connection import Error, Interrupted
 from ._copier import resolve_upload
 from ._new_checkpoint import DEFAULT_PIN, NewCheckpoint, validate_pin_name
+from ._ranks import Ranks
 from ._session import _MAX_KEEP, Session
 from ._shards import Checkpoint
 
@@ -88,6 +89,8 @@ else:
 
 
 _MAX_NAME_CHARS = 200
+# A requested checkpoint waits for the evaluation that follows its step.
+_AUTOMATIC_TIMEOUT_SECONDS = 3600
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 _session: Session | None = None
 _is_restartable = False
@@ -137,8 +140,7 @@ def init(
     Raises:
         Error: The folder cannot be created, or the job has checkpoints and none is intact.
     """
-    global _session
-    if _session is not None:
+    if _has_own_session():
         raise Error("muster.init() was called before; call it once in each process")
     if name is not None and not (isinstance(name, str) and 0 < len(name) <= _MAX_NAME_CHARS):
         raise ValueError(f"name is {name!r}; it has to be 1 to {_MAX_NAME_CHARS} characters")
@@ -156,13 +158,41 @@ def init(
         "hang_after": _milliseconds("hang_after", hang_after),
         "pause_within": _milliseconds("pause_within", pause_within if _is_restartable else None),
     }
-    _session = Session(Path(folder).absolute(), settings)
+    return _join(Session(Path(folder).absolute(), settings), name)
+
+
+def _join_automatically(
+    folder: str, name: str | None, ranks: Ranks, *, every: float, keep: int
+) -> tuple[Session, Checkpoint | None]:
+    """Takes the place of `init` for `--auto-resume`."""
+    settings = {
+        "upload": resolve_upload(None, Path(folder)),
+        "replicate": False,
+        "keep": keep,
+        "max_bytes": None,
+        "every": _milliseconds("every", every),
+        "timeout": _milliseconds("timeout", _AUTOMATIC_TIMEOUT_SECONDS),
+    }
+    session = Session(Path(folder).absolute(), settings, is_automatic=True)
+    return session, _join(session, name, ranks)
+
+
+def _join(session: Session, name: str | None, ranks: Ranks | None = None) -> Checkpoint | None:
+    global _session
+    if _session is not None:
+        _session.leave()
+    _session = session
     try:
-        return _session.join(name)
+        return session.join(name, ranks)
     except Exception:
-        _session.close()
+        session.close()
         _session = None
         raise
+
+
+def _has_own_session() -> bool:
+    """Whether the script itself has joined the job."""
+    return _session is not None and not _session.is_automatic
 
 
 def restartable(train: _Function) -> _Function:
@@ -175,7 +205,7 @@ def restartable(train: _Function) -> _Function:
     @functools.wraps(train)
     def run(*args: Any, **kwargs: Any) -> Any:
         global _session, _is_restartable
-        if _session is not None:
+        if _has_own_session():
             raise Error("muster.init() was called before; call it in one restartable function only")
         _is_restartable, original_hook = True, sys.excepthook
         _process_groups.leave_aborts_to_muster()
@@ -208,7 +238,7 @@ def step(number: int, **values: SupportsFloat) -> None:
     """
     number = _validate_step(number)
     batches = _values.split({name: _format_value(value) for name, value in values.items()})
-    if _session:
+    if _session and not _session.is_automatic:
         _session.step(number, batches.pop(0) if batches else {})
     for batch in batches:
         _values.report(number, batch)

@@ -27,7 +27,8 @@ class _Inventory:
     """What one rank has. The names are relative to the parent of the wanted path."""
 
     replica: str
-    files: set[str]
+    files: dict[str, int]
+    """The size of each file."""
 
 
 def values_of_all_ranks(value: _Value) -> list[_Value]:
@@ -76,7 +77,8 @@ def distribute(stored: str, resume: Checkpoint | None, skip: tuple[str, ...] = (
     replica = f"{socket.gethostname()}/{os.environ.get('MUSTER_RANK')}"
     own = _Inventory(replica, _list_files(path, skip))
     inventories = values_of_all_ranks(own)
-    files = {name for inventory in inventories for name in inventory.files}
+    # The lowest rank's file counts. Another node may have a part of one whose save was interrupted.
+    files = {name: size for other in inventories[::-1] for name, size in other.files.items()}
     if not files:
         return None
 
@@ -124,18 +126,18 @@ def _broadcast_file(sender: int, source: Path | None, target: Path | None) -> No
             writer.write(chunk[0])
 
 
-def _list_files(path: Path, skip: tuple[str, ...]) -> set[str]:
+def _list_files(path: Path, skip: tuple[str, ...]) -> dict[str, int]:
     if not path.is_dir():
-        return {path.name} if path.is_file() else set()
+        return {path.name: path.stat().st_size} if path.is_file() else {}
     return {
-        str(entry.relative_to(path.parent))
+        str(entry.relative_to(path.parent)): entry.stat().st_size
         for entry in files_below(path)
         if not str(entry.relative_to(path)).startswith(skip)
     }
 
 
 def _own_root() -> Path:
-    return _require_session()._folders.root
+    return _require_session().folder
 
 
 def _roots(resume: Checkpoint | None) -> list[Path]:

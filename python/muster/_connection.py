@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import socket
+from contextlib import suppress
 from typing import Any
 
 Message = dict[str, Any]
@@ -12,6 +13,10 @@ Message = dict[str, Any]
 
 class Error(RuntimeError):
     """Muster has refused a call, or cannot be reached."""
+
+
+class Refused(Error):
+    """The shim cannot tell which of the job's trainings a process belongs to."""
 
 
 class Interrupted(BaseException):
@@ -38,6 +43,12 @@ class Connection:
 
     def close(self) -> None:
         self._socket.close()
+
+    def shut_down(self) -> None:
+        """Unlike `close`, this also ends the connection while another thread receives from it."""
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+        self.close()
 
     def send(self, message: Message) -> None:
         line = json.dumps(message, ensure_ascii=False) + "\n"

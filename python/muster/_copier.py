@@ -76,6 +76,10 @@ class Copier:
             None, self._flush_and_close, (timeout, before_exit), exitpriority=0
         )
 
+    def flush_and_close(self) -> None:
+        """Does now what the exit of the process would do."""
+        self._at_exit()
+
     def close(self) -> None:
         self._at_exit.cancel()
         self._closed.set()

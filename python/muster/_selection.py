@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
-from ._connection import Connection, Error, Message
+from ._connection import Connection, Message, Refused
 from ._folders import Folders
 from ._identity import identify, is_in_new_directory, local_path
 from ._ranks import Ranks
@@ -48,7 +48,7 @@ class Selection:
         self._restarts = int(restarts) if restarts.isdecimal() else 0
         self._connection = Connection(socket)
 
-    def request(self, timeout: int) -> None:
+    def request(self, timeout: int, *, may_read: bool) -> None:
         call = {
             "rank": self._ranks.rank,
             "local_rank": self._ranks.local_rank,
@@ -58,7 +58,7 @@ class Selection:
             "needs_folder": is_in_new_directory(self._requested),
             "identity": self.identity,
         }
-        self._connection.send({"select": {**call, "may_read": True}})
+        self._connection.send({"select": {**call, "may_read": may_read}})
         reply = self._connection.receive()
         if reply["reply"] == "offered":
             # Few programs get here, so the others do not wait for this import.
@@ -72,7 +72,7 @@ class Selection:
             reply = self._connection.receive()
 
         if reply["reply"] == "refused":
-            raise Error(reply["why"])
+            raise Refused(reply["why"])
         # Any other reply is from a job without checkpoints, or from a shim older than 0.4.
         if reply["reply"] == "selected":
             self.number, self.job, self.others = reply["number"], reply["job"], reply["others"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 import time
@@ -37,31 +38,46 @@ _ON_WORDS = ("1", "true", "yes", "on")
 
 
 class Session:
-    def __init__(self, folder: Path, settings: Message) -> None:
+    """`is_automatic` is true for the session of `--auto-resume`, which the script does not know."""
+
+    def __init__(self, folder: Path, settings: Message, *, is_automatic: bool = False) -> None:
         self.should_save = False
+        self.is_automatic = is_automatic
+        self._give = "set MUSTER_CHECKPOINT_FOLDER to" if is_automatic else "give muster.init()"
+        self._upload_option = "set MUSTER_CHECKPOINT_UPLOAD" if is_automatic else "`upload`"
         self._settings = settings
         self._folders = Folders(folder)
-        self._ranks = Ranks()
-        self.saver = Saver(self._folders, self._ranks, settings)
+        self.ranks = Ranks()
+        self.saver = Saver(self._folders, self.ranks, settings)
         self._generation = int(os.environ.get("MUSTER_GENERATION", "0"))
         self._connection: Connection | None = None
-        self._selection: Selection | None = None
+        self._watcher: Connection | None = None
+        self.selection: Selection | None = None
         self._last_step = 0
         self._has_warned_of_steps = False
         self._upload: str | None = None
         self._copier: Copier | None = None
         self._groups_destroyed = threading.Event()
 
-    def join(self, name: str | None) -> Checkpoint | None:
+    @property
+    def folder(self) -> Path:
+        """The folder of this training's checkpoints."""
+        return self._folders.root
+
+    @property
+    def is_connected(self) -> bool:
+        return self._connection is not None
+
+    def join(self, name: str | None, ranks: Ranks | None = None) -> Checkpoint | None:
         settings, path = self._settings, os.environ.get("MUSTER_SOCKET")
         if path is None:
             if "MUSTER_JOB_UID" in os.environ:
                 self._warn("checkpoints are neither committed nor resumed: upgrade the agent")
             return None
-        self._ranks = ranks = Ranks.from_environment()
+        self.ranks = ranks = ranks or Ranks.from_environment()
         survive_early_signal()
-        self._selection = selection = Selection(path, ranks, name, self._folders.root)
-        selection.request(settings["timeout"])
+        self.selection = selection = Selection(path, ranks, name, self._folders.root)
+        selection.request(settings["timeout"], may_read=not self.is_automatic)
         if selection.is_reader:
             # The limits of a reader must not delete what the training has kept.
             settings = {**settings, "keep": _MAX_KEEP, "max_bytes": None}
@@ -84,7 +100,7 @@ class Session:
         if replicate and os.environ["MUSTER_GANG_SIZE"] == "1":
             self._warn(
                 f"checkpoints stay on {os.environ['MUSTER_NODE']}; to resume after the loss of "
-                "that node, give muster.init() a shared folder, or `upload`"
+                f"that node, {self._give} a shared folder, or {self._upload_option}"
             )
         hello = {
             "version": _PROTOCOL_VERSION,
@@ -103,15 +119,16 @@ class Session:
             )
             self._connection = None
             return None
-        serve_stacks(Connection(path), ranks.rank, self._interrupt)
+        self._watcher = Connection(path)
+        serve_stacks(self._watcher, ranks.rank, self._interrupt)
         if reply["reply"] == "verify":
             self._wait_for_folder(self._folders.has_checkpoints, timeout)
         self._create_root(timeout)
         if not (self._upload or is_in_pod) and is_deleted_with_replica(self._folders.root):
             self._warn(
                 f"{self._folders.root.parent} is deleted with this replica, so the job cannot "
-                "resume from it; give muster.init() a folder that lasts, such as a volume or an "
-                "output artifact of a step, or `upload`"
+                f"resume from it; {self._give} a folder that lasts, such as a volume or an "
+                f"output artifact of a step, or {self._upload_option}"
             )
         if selection.must_search and ranks.rank == 0 and self._copier:
             # By now, the copier has also asked the other nodes and the storage.
@@ -131,26 +148,26 @@ class Session:
             self._wait_for_folder(self._folders.has_checkpoints, timeout)
         self._create_root(timeout)
         self._check_writer(selection)
-        return None if has_copier else take_inventory(self._folders, self._ranks.size)
+        return None if has_copier else take_inventory(self._folders, self.ranks.size)
 
     def _check_writer(self, selection: Selection) -> None:
         from ._inventory import check_writer
 
         check_writer(
             self._folders.root,
-            describe_training(selection, self._ranks.size)["training"],
+            describe_training(selection, self.ranks.size)["training"],
             is_known=selection.has_checkpoints,
             is_command_of_job=selection.is_command_of_job(),
         )
 
     def _resume(self, reply: Message, selection: Selection) -> Checkpoint | None:
         latest = CheckpointId(**reply["checkpoint"]) if reply["checkpoint"] else None
-        self.saver.description = describe_training(selection, self._ranks.size)
+        self.saver.description = describe_training(selection, self.ranks.size)
         self.saver.resume_from(latest, [CheckpointId(**fields) for fields in reply["kept"]])
         resume = (
             Checkpoint(latest.step, self._folders.publish(latest))
             if latest
-            else inherited_checkpoint(self.saver.description, self._ranks)
+            else inherited_checkpoint(self.saver.description, self.ranks)
         )
 
         # The shim set these before verification, which may have chosen an older checkpoint.
@@ -163,12 +180,12 @@ class Session:
         os.environ.pop("MUSTER_RESUME_DIR", None)
         os.environ.pop("MUSTER_RESUME_STEP", None)
 
-        if self._ranks.rank == 0:
+        if self.ranks.rank == 0 and not self.is_automatic:
             self._announce_new_training(selection)
         return None
 
     def _warn_if_from_other_command(self, resume: Checkpoint, selection: Selection) -> None:
-        if self._ranks.rank != 0 or selection.identity["name"]:
+        if self.ranks.rank != 0 or selection.identity["name"]:
             return
 
         # The description is no part of what was verified.
@@ -207,15 +224,15 @@ class Session:
             )
 
     def _record_training(self) -> None:
-        if not self._selection:
+        if not self.selection:
             return
-        if self._selection.is_reader:
+        if self.selection.is_reader:
             raise Error(
-                f"`{self._selection.identity['command']}` got the checkpoint of another program "
+                f"`{self.selection.identity['command']}` got the checkpoint of another program "
                 "to read, but trains; pass a `name` to muster.init(): the same in both programs to "
                 "continue that training, or else a name of its own"
             )
-        self._selection.error_unless_trained = None
+        self.selection.error_unless_trained = None
 
     def save(self, step: int) -> Iterator[NewCheckpoint]:
         self._record_training()
@@ -224,8 +241,23 @@ class Session:
 
     def close(self) -> None:
         """Frees the rank, so that this process can join again."""
-        if self._selection:
-            self._selection.close()
+        if self.selection:
+            self.selection.close()
+
+    def leave(self) -> None:
+        """Ends this training within a process that goes on to another one."""
+        self.saver.wait()
+        if self._copier:
+            self._copier.flush_and_close()
+        self.saver.close(timeout=0)
+        for connection in filter(None, [self._connection, self._watcher]):
+            connection.shut_down()
+        self.close()
+
+    def set_interval(self, seconds: float) -> None:
+        """Changes `every`, from the next checkpoint on."""
+        if self._connection:
+            self._connection.send({"every": math.ceil(seconds * 1000)})
 
     def step(self, number: int, values: dict[str, str]) -> None:
         if not self._connection:
@@ -284,7 +316,7 @@ class Session:
     def _prepare_in_pod(self, timeout: float) -> None:
         """Must run before `hello`, whose reply waits until the sidecar has the commit record."""
         root = self._folders.root
-        advice = "give muster.init() a folder on a volume that all pods of the job share"
+        advice = f"{self._give} a folder on a volume that all pods of the job share"
         if self._settings["upload"]:
             raise Error(f"`upload` is not available on Kubernetes; {advice}")
         is_allowed = os.environ.get(_ALLOW_EPHEMERAL, "").strip().lower() in _ON_WORDS
@@ -294,13 +326,13 @@ class Session:
                 f"{root.parent} is deleted with this pod, so the job could not resume from it; "
                 f"{advice}, such as a PersistentVolumeClaim, or set {_ALLOW_EPHEMERAL}=1"
             )
-        if os.environ["MUSTER_RANK"] == "0" and self._ranks.local_rank == 0:
+        if os.environ["MUSTER_RANK"] == "0" and self.ranks.local_rank == 0:
             self._create_root(timeout)
             Record(root, self._generation).serve(Connection(os.environ[_RECORD_SOCKET]))
 
     def _start_copier(self, connection: Connection, timeout: float) -> None:
         """Must run before `hello`, whose reply waits until the copier has fetched the files."""
-        ranks = self._ranks
+        ranks = self.ranks
         if ranks.local_rank == 0:
             self._create_root(timeout)
             setup = {
@@ -332,7 +364,7 @@ class Session:
         """Creates the folder at the start, so that a wrong path does not cost hours of training."""
         self._wait_for_folder(lambda: not self._folders.is_missing(), timeout)
         root = self._folders.root
-        advice = "give muster.init() a folder that the job can write to"
+        advice = f"{self._give} a folder that the job can write to"
         try:
             root.mkdir(parents=True, exist_ok=True)
             sync(root.parent)
@@ -343,13 +375,13 @@ class Session:
 
     def _verify(self, order: Message) -> Message:
         folder = self._folders.publish(CheckpointId(**order["checkpoint"]))
-        if order["shards"] != self._ranks.size and self._ranks.rank == 0:
-            self._warn(world_size_warning(folder, order["shards"], self._ranks))
-        indices = range(self._ranks.rank, order["shards"], self._ranks.size)
+        if order["shards"] != self.ranks.size and self.ranks.rank == 0:
+            self._warn(world_size_warning(folder, order["shards"], self.ranks))
+        indices = range(self.ranks.rank, order["shards"], self.ranks.size)
         try:
             return {"done": asdict(verify(folder, indices))}
         except Error as error:
             return {"failed": str(error)}
 
     def _warn(self, text: str) -> None:
-        self._ranks.warn(text)
+        self.ranks.warn(text)

@@ -16,12 +16,11 @@ from transformers import Trainer, TrainerCallback
 from . import Checkpoint, Error, checkpoint, should_save, step
 from ._best_model import distribute, locate, locate_step, values_of_all_ranks
 from ._callbacks import BEST_PIN, LateValues, exit_if_stopping, is_lost, ranks
+from ._gradient_order import GradientOrder
+from ._trainer_files import FOLDER, NOT_FOR_LOADING, STATE_FILE, has_finished
 
 __all__ = ["MusterCallback"]
 
-_FOLDER = "trainer"
-_STATE_FILE = "trainer_state.json"
-_NOT_FOR_LOADING = ("optimizer", "rng_state", "scheduler.")
 # What an evaluation says about itself instead of the model.
 _TIMING_SUFFIXES = ("epoch", "_runtime", "_per_second", "_preparation_time", "_compilation_time")
 # Whole models, indexes of shards, adapters, and the folders of FSDP and DeepSpeed.
@@ -45,7 +44,7 @@ class MusterCallback(TrainerCallback):
     """
 
     def __init__(self, trainer: Trainer, resume: Checkpoint | None) -> None:
-        self.resume_path = resume and str(resume.path(f"{_FOLDER}/checkpoint-{resume.step}"))
+        self.resume_path = resume and str(resume.path(f"{FOLDER}/checkpoint-{resume.step}"))
         """The argument for `trainer.train`."""
         self._trainer = trainer
         self._resume = resume
@@ -73,8 +72,10 @@ class MusterCallback(TrainerCallback):
         self._trainer._save_checkpoint = self._save
         self._trainer._load_best_model = self._load_best
         self._has_weights_of_step = True
+        resume = self._resume if self.resume_path else None
+        self._order = GradientOrder(self._trainer.model_wrapped, resume)
         self._restore_best(state)
-        if self.resume_path and _has_finished(Path(self.resume_path), state.max_steps):
+        if self.resume_path and has_finished(Path(self.resume_path), state.max_steps):
             # The Trainer would run one more step before it checks whether to stop.
             control.should_training_stop = True
             self._trainer.get_batch_samples = lambda *_, **__: ([], None)
@@ -91,6 +92,7 @@ class MusterCallback(TrainerCallback):
             self._late_values.report(state.global_step, results)
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        self._order.finish_step()
         step(state.global_step, **self._values)
         self._is_requested = should_save()
 
@@ -118,11 +120,11 @@ class MusterCallback(TrainerCallback):
         """The Trainer forgets a best checkpoint whose stored path does not exist on this node."""
         best = state.best_model_checkpoint
         if self._resume and self.resume_path:
-            saved = json.loads(Path(self.resume_path, _STATE_FILE).read_bytes())
+            saved = json.loads(Path(self.resume_path, STATE_FILE).read_bytes())
             best = saved["best_model_checkpoint"]
             # Version 0.3 went on to save the state from which the path was missing.
             if not best and (number := saved.get("best_global_step")):
-                best = locate_step(number, f"{_FOLDER}/checkpoint-{number}", self._resume)
+                best = locate_step(number, f"{FOLDER}/checkpoint-{number}", self._resume)
 
         best = next(filter(None, values_of_all_ranks(best)), None)
         if best and not state.best_model_checkpoint:
@@ -133,7 +135,7 @@ class MusterCallback(TrainerCallback):
         """Without the weights, the Trainer would only warn, and keep those of the last step."""
         state = self._trainer.state
         stored = state.best_model_checkpoint
-        folder = distribute(stored, self._resume, skip=_NOT_FOR_LOADING)
+        folder = distribute(stored, self._resume, skip=NOT_FOR_LOADING)
         if not folder or not self._may_have_weights(Path(folder)):
             raise Error(
                 f"load_best_model_at_end needs the weights in {stored}, but no node of the job has "
@@ -163,7 +165,8 @@ class MusterCallback(TrainerCallback):
             self._late_values.report(state.global_step, self._values)
         with checkpoint(state.global_step) as ckpt:
             ckpt._prefers_background = in_background
-            folder = str(ckpt.shared(_FOLDER))
+            self._order.save(ckpt)
+            folder = str(ckpt.shared(FOLDER))
             trainer._get_output_dir = lambda *_, **__: folder
             try:
                 self._write_checkpoint(*arguments, **options)
@@ -181,13 +184,3 @@ class MusterCallback(TrainerCallback):
             state.best_model_checkpoint = previous_best
         # Until `on_save`, for integrations that upload `output_dir/checkpoint-N` in that event.
         trainer.args.output_dir = folder
-
-
-def _has_finished(folder: Path, max_steps: int) -> bool:
-    """Whether the saved training has reached `max_steps`, or was stopped before its own limit."""
-    saved = json.loads((folder / _STATE_FILE).read_bytes())
-    control = saved["stateful_callbacks"]["TrainerControl"]["args"]
-    has_stopped_early = (
-        control["should_training_stop"] and saved["global_step"] < saved["max_steps"]
-    )
-    return bool(has_stopped_early or saved["global_step"] >= max_steps)

@@ -28,13 +28,23 @@ ATTACHMENTS = {
     "tf_keras.src.callbacks": ("keras", "attach"),
 }
 
+# The modules of `muster` that attach their callbacks, in a job with `--auto-resume`.
+if sys.modules["os"].environ.get("MUSTER_AUTO_RESUME") == "1":
+    ATTACHMENTS.update(
+        {
+            "transformers.trainer": ("muster._auto_trainer", "attach"),
+            "lightning.pytorch.trainer.trainer": ("muster._auto_lightning", "attach"),
+            "pytorch_lightning.trainer.trainer": ("muster._auto_lightning", "attach"),
+        }
+    )
+
 _PACKAGE = sys.modules[__name__]
 
 
 def load(name: str) -> Any:
     # The package stays hidden from a program that imports none of the libraries.
     sys.modules[__name__] = _PACKAGE
-    return __import__(f"{__name__}.{name}", fromlist=[""])
+    return __import__(name if "." in name else f"{__name__}.{name}", fromlist=[""])
 
 
 def report_failure(part: str, error: Exception) -> None:

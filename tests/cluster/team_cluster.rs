@@ -6,6 +6,7 @@ mod admission;
 mod amd_gpus;
 mod applied_folders;
 mod artifacts;
+mod auto_resume;
 mod browser;
 mod claim_merges;
 mod clocks;

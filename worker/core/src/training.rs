@@ -277,6 +277,10 @@ impl Trainers {
             }
             (Call::Done(shards), _) => self.acknowledge(rank, Ok(shards), now),
             (Call::Failed(why), _) => self.acknowledge(rank, Err(sanitize_text(&why)), now),
+            (Call::Every(interval), _) => {
+                self.report.settings.interval = Some(interval);
+                None
+            }
             (Call::Fault(what), _) => {
                 let fault = Fault { step: process.step, description: sanitize_text(&what) };
                 self.report.fault.get_or_insert(fault);

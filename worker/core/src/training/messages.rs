@@ -76,7 +76,9 @@ pub enum Call {
     Done(Shards),
     /// Writing or verifying has failed, for this reason.
     Failed(String),
-    /// It is about to end with this error. Only this call gets no reply.
+    /// It changes the interval between periodic checkpoints. This call gets no reply.
+    Every(Millis),
+    /// It is about to end with this error. This call gets no reply.
     Fault(String),
     /// It has caught an error, and could continue in another generation.
     Broken {},

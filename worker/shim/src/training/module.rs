@@ -30,10 +30,13 @@ macro_rules! sources {
 }
 
 const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 34] = sources![
+const MODULE_SOURCES: [(&str, &str); 42] = sources![
     "muster":
     "__init__.py",
     "_addresses.py",
+    "_auto_lightning.py",
+    "_auto_resume.py",
+    "_auto_trainer.py",
     "_background.py",
     "_best_model.py",
     "_callbacks.py",
@@ -45,9 +48,13 @@ const MODULE_SOURCES: [(&str, &str); 34] = sources![
     "_diagnosis.py",
     "_earlier_run.py",
     "_early_signal.py",
+    "_fingerprint.py",
     "_folders.py",
+    "_gradient_order.py",
     "_identity.py",
     "_inventory.py",
+    "_lightning_files.py",
+    "_lightning_loops.py",
     "_mounts.py",
     "_new_checkpoint.py",
     "_process_groups.py",
@@ -60,6 +67,7 @@ const MODULE_SOURCES: [(&str, &str); 34] = sources![
     "_session.py",
     "_shards.py",
     "_space.py",
+    "_trainer_files.py",
     "_values.py",
     "client.py",
     "keras.py",

@@ -1,0 +1,257 @@
+"""`--auto-resume` for Lightning, in either of its packages."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import sys
+from contextlib import ExitStack
+from dataclasses import asdict
+from typing import Any
+
+import torch
+
+from . import _auto_resume, _fingerprint, _lightning_loops
+from ._auto_resume import Facts, Training, portable, replaced
+from ._best_model import distribute
+from ._callbacks import Progress, capture_random_state, exit_if_stopping, restore_random_state
+from ._gradient_order import GradientOrder
+from ._lightning_files import OwnCheckpoints
+from ._lightning_loops import MODEL_FILE
+
+_OLDEST_VERSION = (2, 2)
+
+
+def attach(module: Any) -> None:
+    """Takes the module of Lightning's `Trainer`."""
+    original = module.Trainer._run
+
+    @functools.wraps(original)
+    def run(trainer: Any, *arguments: Any, **options: Any) -> Any:
+        package = sys.modules[module.__name__.removesuffix(".trainer.trainer")]
+        with ExitStack() as stack:
+            if trainer.state.fn == "fit" and _may_attach(trainer, package):
+                _Fit(trainer, package, stack)
+            return original(trainer, *arguments, **options)
+
+    module.Trainer._run = run
+
+
+def _may_attach(trainer: Any, package: Any) -> bool:
+    needs = {
+        trainer._checkpoint_connector: "_restore_modules_and_callbacks restore_callbacks",
+        trainer.fit_loop: "_combined_loader _data_fetcher _data_source on_advance_end on_run_end",
+        trainer.fit_loop.epoch_loop: "_is_training_done batch_progress on_advance_end",
+    }
+    if trainer.fast_dev_run or not _auto_resume.may_attach():
+        return False
+    if not _auto_resume.is_supported("Lightning", package.__version__, _OLDEST_VERSION, needs):
+        return False
+
+    kinds = (package.callbacks.LearningRateFinder, package.callbacks.BatchSizeFinder)
+    finders = [callback for callback in trainer.callbacks if isinstance(callback, kinds)]
+    # A `Tuner` calls `fit` only for its search, and then undoes the steps.
+    if finders and not any(finder._early_exit for finder in finders):
+        _auto_resume.refuse(f"{type(finders[0]).__name__} is not supported; use a Tuner instead")
+    if method := getattr(trainer.strategy.launcher, "_start_method", None):
+        _auto_resume.refuse(
+            f'a strategy that starts processes by {method} is not supported; use "ddp"'
+        )
+    return not (finders or method)
+
+
+class _Fit:
+    """Joins the job where Lightning loads a checkpoint. By then the ranks have formed a group."""
+
+    def __init__(self, trainer: Any, package: Any, stack: ExitStack) -> None:
+        self._trainer, self._package, self._stack = trainer, package, stack
+        # Lightning is about to fill in the missing ones.
+        self._given_folders = {
+            callback.state_key: portable(str(callback.dirpath))
+            for callback in self._model_checkpoints()
+            if callback.dirpath
+        }
+        connector = trainer._checkpoint_connector
+        self._load = connector._restore_modules_and_callbacks
+        stack.enter_context(replaced(connector, _restore_modules_and_callbacks=self._join_and_load))
+
+    def _model_checkpoints(self) -> list[Any]:
+        kind = self._package.callbacks.ModelCheckpoint
+        return [callback for callback in self._trainer.callbacks if isinstance(callback, kind)]
+
+    def _join_and_load(self, *arguments: Any, **options: Any) -> None:
+        trainer = self._trainer
+        ranks = _auto_resume.find_ranks(trainer.global_rank, trainer.world_size, trainer.local_rank)
+        training = ranks and self._stack.enter_context(_auto_resume.join(self._facts(), ranks))
+        if not training:
+            self._load(*arguments, **options)
+            return
+
+        kind = type("AutoResume", (_AutoResume, self._package.Callback), {})
+        local = [it for it in self._model_checkpoints() if "://" not in str(it.dirpath)]
+        callback = kind(trainer, training, local, self._stack)
+        if not training.resume:
+            self._load(*arguments, **options)
+            return
+
+        # The file is the job's own, and may hold any of the script's objects.
+        has_option = "weights_only" in inspect.signature(self._load).parameters
+        with callback.restoring(set(self._given_folders)):
+            self._load(str(training.resume.path(MODEL_FILE)), *([False] if has_option else []))
+
+    def _facts(self) -> Facts:
+        trainer, model = self._trainer, self._trainer.lightning_module
+        settings = [model.hparams, getattr(trainer.datamodule, "hparams", None)]
+        return Facts(
+            model=_fingerprint.of_model(model),
+            data=_fingerprint.of_value(_data_of(trainer.fit_loop._data_source.instance)),
+            settings=_fingerprint.of_value(settings),
+            folder=" ".join([portable(trainer.default_root_dir), *self._given_folders.values()]),
+        )
+
+
+def _data_of(source: Any) -> Any:
+    """A module that provides the loader also refers to the Trainer, with all its state."""
+    if not hasattr(source, "train_dataloader"):
+        return source
+    hidden = ("trainer", "training", "prepare_data_per_node")
+    return [it for name, it in vars(source).items() if name not in hidden and name[0] != "_"]
+
+
+class _AutoResume:
+    """Saves beside the script's own checkpoints. Closing `stack` detaches it."""
+
+    def __init__(self, trainer: Any, training: Training, own: list[Any], stack: ExitStack) -> None:
+        self._trainer, self._training = trainer, training
+        resume = training.resume
+        self._saved = training.load_rank_state() if resume else {}
+        self._progress = Progress(**self._saved["progress"]) if resume else Progress()
+        self._step = resume.step if resume else 0
+        self._is_due = False
+        self._has_started = False
+        self._loader_states: list[Any] = []
+        journal = training.folder / "own-checkpoints.jsonl"
+        self._own = [OwnCheckpoints(callback, journal, self._step, stack) for callback in own]
+
+        trainer.callbacks.append(self)
+        stack.callback(lambda: trainer.callbacks.remove(self))
+        stack.callback(_lightning_loops.detach, trainer)
+        loop = trainer.fit_loop
+        stack.enter_context(replaced(loop, run=functools.partial(self._run, loop.run)))
+
+    def restoring(self, given_folders: set[str]) -> Any:
+        """Returns the context in which Lightning loads the checkpoint."""
+        connector = self._trainer._checkpoint_connector
+        restore_callbacks = connector.restore_callbacks
+
+        def restore() -> None:
+            checkpoint = connector._loaded_checkpoint
+            self._loader_states = _lightning_loops.loader_states(checkpoint)
+            for own in self._own:
+                key = own.callback.state_key
+                if folder := self._saved["folders"].get(key):
+                    is_given = key in given_folders
+                    own.restore(checkpoint["callbacks"][key], folder, is_folder_given=is_given)
+            restore_callbacks()
+            if (best := self._best()) and best.callback.best_model_path:
+                self._training.restore_best(best.callback.best_model_path)
+
+        return replaced(connector, restore_callbacks=restore)
+
+    def _best(self) -> OwnCheckpoints | None:
+        """Returns the callback whose model `ckpt_path="best"` loads."""
+        first = self._trainer.checkpoint_callback
+        return next((own for own in self._own if own.callback is first), None)
+
+    def _run(self, run: Any) -> None:
+        trainer, loop = self._trainer, self._trainer.fit_loop
+        if self._training.resume:
+            trainer.should_stop = self._progress.has_stopped_early
+            metrics = {name: torch.tensor(it) for name, it in self._saved["metrics"].items()}
+            trainer.callback_metrics.update(metrics)
+        else:
+            # Lightning starts the first epoch's loader before `on_train_epoch_start`.
+            self._progress.epoch_random_state = capture_random_state()
+
+        run()
+        if self._training.resume and not self._has_started:
+            # The training had finished, but the hooks at its end may not have run.
+            loop.reset()
+            loop.on_run_start()
+            loop.restarting = False
+            loop.on_run_end()
+        if (best := self._best()) and best.callback.best_model_path:
+            path = best.callback.best_model_path
+            best.callback.best_model_path = distribute(path, None) or path
+
+    def on_train_start(self, trainer: Any, *_: Any) -> None:
+        self._has_started = True
+        self._step = trainer.global_step
+        self._order = GradientOrder(trainer.strategy.model, self._training.resume)
+        if self._training.resume:
+            _lightning_loops.restore_position(trainer, self._progress, self._loader_states)
+            # The other hooks of this event ran only once in the undisturbed training.
+            self._after_hooks(trainer.strategy, self._saved["random"])
+        _lightning_loops.attach(trainer, self._after_batch, self._after_epoch)
+
+    @staticmethod
+    def _after_hooks(strategy: Any, random_state: dict[str, Any]) -> None:
+        def on_train_start() -> None:
+            del strategy.on_train_start
+            strategy.on_train_start()
+            restore_random_state(random_state)
+
+        strategy.on_train_start = on_train_start
+
+    def on_train_epoch_start(self, trainer: Any, *_: Any) -> None:
+        if trainer.current_epoch > 0:
+            self._progress.epoch_random_state = capture_random_state()
+
+    def _after_batch(self) -> None:
+        trainer, loop = self._trainer, self._trainer.fit_loop.epoch_loop
+        # Accumulated gradients are in no checkpoint.
+        if trainer.global_step == self._step:
+            return
+        self._step = trainer.global_step
+        self._order.finish_step()
+        self._is_due |= self._training.finish_step(self._step)
+        self._progress.epochs = trainer.current_epoch
+        self._progress.batches = loop.batch_progress.current.completed
+        # Lightning ends the epoch early if the script has asked it to stop.
+        if not (loop._is_training_done or trainer.should_stop):
+            self._save_if_due(is_finished=False)
+
+    def _after_epoch(self) -> None:
+        trainer, progress = self._trainer, self._progress
+        progress.epochs, progress.batches = trainer.current_epoch, 0
+        progress.has_stopped_early = trainer.should_stop
+        is_last = _lightning_loops.is_last_epoch(trainer)
+        self._save_if_due(is_finished=is_last)
+
+    def _save_if_due(self, *, is_finished: bool) -> None:
+        # A callback that has saved may have deleted files that the previous checkpoint refers to.
+        if is_finished or self._is_due or any(own.saved_step is not None for own in self._own):
+            self._save(is_finished=is_finished)
+        exit_if_stopping()
+
+    def _save(self, *, is_finished: bool) -> None:
+        trainer = self._trainer
+        self._is_due = False
+        with self._training.save(self._step, is_finished=is_finished) as new:
+            metrics = trainer.callback_metrics.items()
+            state = {
+                "progress": asdict(self._progress),
+                "random": capture_random_state(),
+                "metrics": {name: it.tolist() for name, it in metrics if torch.is_tensor(it)},
+                "folders": {
+                    own.callback.state_key: portable(own.callback.dirpath) for own in self._own
+                },
+            }
+            self._training.save_rank_state(new, state)
+            self._order.save(new)
+            path = new.shared(MODEL_FILE)
+            trainer.save_checkpoint(path, weights_only=False)
+            if (best := self._best()) and best.best_step == self._step:
+                self._training.pin_best(new, path)
+        for own in self._own:
+            own.saved_step = None

@@ -1,0 +1,268 @@
+"""`--auto-resume` for Hugging Face's Trainer and its subclasses."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import inspect
+import os
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import torch
+import transformers
+from transformers.trainer_callback import TrainerCallback
+
+from . import Error, _auto_resume, _fingerprint
+from ._auto_resume import Facts, Training, portable, replaced
+from ._best_model import distribute, values_of_all_ranks
+from ._callbacks import capture_random_state, exit_if_stopping, restore_random_state
+from ._gradient_order import GradientOrder
+from ._identity import local_path
+from ._trainer_files import FOLDER, NOT_FOR_LOADING, has_finished
+
+_OLDEST_VERSION = (4, 46)
+_METHODS = (
+    "_save_checkpoint _get_output_dir _load_best_model _maybe_log_save_evaluate get_batch_samples"
+)
+# The number of steps and epochs is left out, so that a finished training can be extended.
+_SETTINGS = (
+    "seed data_seed learning_rate weight_decay optim lr_scheduler_type warmup_steps max_grad_norm "
+    "per_device_train_batch_size gradient_accumulation_steps label_smoothing_factor"
+)
+# The Trainer starts these from zero, so its logs and `train_loss` would lack the earlier steps.
+_LOSS_ATTRIBUTES = ("_tr_loss", "_total_loss_scalar", "_globalstep_last_logged")
+
+
+def attach(module: Any) -> None:
+    original = module.Trainer.train
+    signature = inspect.signature(original)
+
+    @functools.wraps(original)
+    def train(trainer: Any, *arguments: Any, **options: Any) -> Any:
+        call = signature.bind(trainer, *arguments, **options)
+        ranks = _may_attach(trainer, call.arguments.get("trial")) and _auto_resume.find_ranks(
+            trainer.args.process_index, trainer.args.world_size, trainer.args.local_process_index
+        )
+        with ExitStack() as stack:
+            training = ranks and stack.enter_context(_auto_resume.join(_facts(trainer), ranks))
+            if training:
+                callback = AutoResume(trainer, training, stack)
+                if callback.resume_path:
+                    call.arguments["resume_from_checkpoint"] = callback.resume_path
+            return original(*call.args, **call.kwargs)
+
+    module.Trainer.train = train
+
+
+def _may_attach(trainer: Any, trial: Any) -> bool:
+    if not _auto_resume.may_attach():
+        return False
+    if trial is not None:
+        _auto_resume.refuse("hyperparameter_search() is not supported; use `muster search`")
+        return False
+    return _auto_resume.is_supported(
+        "transformers", transformers.__version__, _OLDEST_VERSION, {trainer: _METHODS}
+    )
+
+
+def _facts(trainer: Any) -> Facts:
+    settings = {name: str(getattr(trainer.args, name, None)) for name in _SETTINGS.split()}
+    return Facts(
+        model=_fingerprint.of_model(trainer.model),
+        data=_fingerprint.of_value(trainer.train_dataset),
+        settings=_fingerprint.of_value([type(trainer).__name__, settings]),
+        folder=portable(trainer.args.output_dir),
+    )
+
+
+class AutoResume(TrainerCallback):
+    """Saves beside the Trainer's own checkpoints. Closing `stack` detaches it."""
+
+    def __init__(self, trainer: Any, training: Training, stack: ExitStack) -> None:
+        resume = training.resume
+        self.resume_path = resume and str(resume.path(f"{FOLDER}/checkpoint-{resume.step}"))
+        self._trainer, self._training, self._stack = trainer, training, stack
+        self._is_due = False
+        self._has_new_best = False
+        self._has_saved_end = False
+        self._started = time.time()
+        self._until_first_epoch = stack.enter_context(ExitStack())
+
+        # It comes first, because the others' hooks at the start of a step run again on resuming.
+        trainer.callback_handler.callbacks.insert(0, self)
+        stack.callback(trainer.callback_handler.remove_callback, self)
+        load_best = functools.partial(self._load_best, trainer._load_best_model)
+        stack.enter_context(replaced(trainer, _load_best_model=load_best))
+
+    def on_train_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        resume = self._training.resume
+        if resume and state.global_step != resume.step:
+            raise Error(
+                f"{type(self._trainer).__name__} has not loaded the checkpoint of step "
+                f"{resume.step}; run it without --auto-resume"
+            )
+        self._order = GradientOrder(self._trainer.model_wrapped, resume)
+        if resume:
+            self._restore(self._training.load_rank_state(), control)
+
+    def on_epoch_begin(self, *_: Any, **__: Any) -> None:
+        self._until_first_epoch.close()
+        self.on_step_begin()
+
+    def on_step_begin(self, *_: Any, **__: Any) -> None:
+        # A resumed Trainer restores the random state at this point, and does not repeat the
+        # evaluation or the save that follows a step.
+        if self._is_due:
+            self._save(is_finished=False)
+        exit_if_stopping()
+
+    def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        self._order.finish_step()
+        self._is_due = self._training.finish_step(state.global_step)
+
+    def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        # The Trainer may have deleted files that the previous checkpoint refers to.
+        self._is_due = True
+        # It notices a new best checkpoint only on nodes that see the files of rank 0.
+        best = values_of_all_ranks(state.best_model_checkpoint)[0]
+        state.best_model_checkpoint = state.best_model_checkpoint or best
+        self._has_new_best = bool(best) and Path(best).name == f"checkpoint-{state.global_step}"
+
+    def on_train_end(self, *_: Any, **__: Any) -> None:
+        self._save_end()
+
+    def _save_end(self) -> None:
+        if not self._has_saved_end:
+            self._has_saved_end = True
+            self._save(is_finished=True)
+
+    def _save(self, *, is_finished: bool) -> None:
+        trainer, state = self._trainer, self._trainer.state
+        self._is_due = False
+        with self._training.save(state.global_step, is_finished=is_finished) as new:
+            self._training.save_rank_state(new, self._rank_state(is_finished))
+            self._order.save(new)
+            folder = new.shared(FOLDER)
+            # Saving changes this part of the state, which the script's own checkpoints also hold.
+            kept = {
+                "best_model_checkpoint": state.best_model_checkpoint,
+                "stateful_callbacks": copy.deepcopy(state.stateful_callbacks),
+            }
+            options = dict.fromkeys(["save_only_model", "save_on_each_node", "push_to_hub"], False)
+            with ExitStack() as stack:
+                stack.enter_context(replaced(state, **kept))
+                stack.enter_context(replaced(trainer.args, **options))
+                stack.enter_context(replaced(trainer, _get_output_dir=lambda *_, **__: str(folder)))
+                trainer._save_checkpoint(trainer.model_wrapped, None)
+            trainer.accelerator.wait_for_everyone()
+            if self._has_new_best:
+                self._has_new_best = False
+                self._training.pin_best(new, folder / f"checkpoint-{state.global_step}")
+
+    def _rank_state(self, is_finished: bool) -> dict[str, Any]:
+        trainer = self._trainer
+        best = trainer.state.best_model_checkpoint
+        losses = {name: float(it) for name, it in vars(trainer).items() if name in _LOSS_ATTRIBUTES}
+        if is_finished and "_tr_loss" in losses:
+            # The Trainer has added it to the total by now.
+            losses["_tr_loss"] = 0.0
+        return {
+            "best": best and portable(best),
+            "callbacks": [(type(it).__name__, it.state()) for it in self._stateful_callbacks()],
+            "losses": losses,
+            "first_step": getattr(trainer, "_initial_global_step", 0),
+            "seconds": time.time() - self._started,
+            "weights": self._sample_weights(),
+            "random": capture_random_state(),
+        }
+
+    def _restore(self, saved: dict[str, Any], control: Any) -> None:
+        trainer = self._trainer
+        self._check_weights(saved["weights"])
+        self._restore_losses(saved)
+        # For example, the patience that early stopping has used up.
+        for callback, (name, exported) in zip(self._stateful_callbacks(), saved["callbacks"]):
+            if type(callback).__name__ == name:
+                vars(callback).update(exported.get("attributes", {}))
+
+        if best := values_of_all_ranks(saved["best"])[0]:
+            trainer.state.best_model_checkpoint = self._spell_as_trainer(local_path(best))
+            self._training.restore_best(trainer.state.best_model_checkpoint)
+        self._until_first_epoch.enter_context(replaced(trainer.args, eval_on_start=False))
+
+        assert self.resume_path
+        if has_finished(Path(self.resume_path), trainer.state.max_steps):
+            # The Trainer would run one more step before it checks whether to stop.
+            control.should_training_stop = True
+            idle = {
+                "get_batch_samples": lambda *_, **__: ([], None),
+                "_maybe_log_save_evaluate": lambda *_, **__: None,
+                "_run_epoch": lambda *_, **__: None,
+                "_load_rng_state": lambda *_, **__: None,
+            }
+            self._stack.enter_context(replaced(trainer, **idle))
+            self._has_saved_end = self._training.record.is_finished
+            restore_random_state(saved["random"])
+
+    def _restore_losses(self, saved: dict[str, Any]) -> None:
+        trainer, losses = self._trainer, saved["losses"]
+        self._started -= saved["seconds"]
+        # Older versions keep the loss since the last log in a local variable.
+        if "_tr_loss" not in losses or not hasattr(trainer, "_finalize_training"):
+            return
+        trainer._tr_loss.fill_(losses["_tr_loss"])
+        trainer._total_loss_scalar = losses["_total_loss_scalar"]
+        trainer._globalstep_last_logged = int(losses["_globalstep_last_logged"])
+        trainer._initial_global_step = saved["first_step"]
+        finalize = trainer._finalize_training
+
+        def finalize_all_starts(trial: Any, samples: int, started: float) -> Any:
+            return finalize(trial, samples, started - saved["seconds"])
+
+        self._stack.enter_context(replaced(trainer, _finalize_training=finalize_all_starts))
+
+    def _spell_as_trainer(self, checkpoint: Path) -> str:
+        """The Trainer compares paths as text when it decides which checkpoints to delete."""
+        output = self._trainer.args.output_dir
+        is_in_output = checkpoint.parent.resolve() == Path(output).resolve()
+        return os.path.join(output, checkpoint.name) if is_in_output else str(checkpoint)
+
+    def _stateful_callbacks(self) -> list[Any]:
+        exportable = transformers.trainer_callback.ExportableState
+        return [it for it in self._trainer.callback_handler.callbacks if isinstance(it, exportable)]
+
+    def _sample_weights(self) -> dict[str, str]:
+        """Returns one element of each trained parameter, unless the parameters are sharded."""
+        if self._trainer.is_fsdp_enabled or self._trainer.is_deepspeed_enabled:
+            return {}
+        return {
+            name: repr(it.detach()[(-1,) * it.dim()].item())
+            for name, it in self._trainer.model.named_parameters()
+            if type(it) is torch.nn.Parameter and it.requires_grad and it.numel()
+        }
+
+    def _check_weights(self, saved: dict[str, str]) -> None:
+        """The Trainer only warns about parameters that it does not find in a checkpoint."""
+        loaded = self._sample_weights()
+        wrong = [name for name, value in saved.items() if loaded.get(name, value) != value]
+        if wrong:
+            raise Error(
+                f"the Trainer has not restored {len(wrong)} parameters, such as {wrong[0]}, from "
+                f"{self.resume_path}; it cannot resume this model, so run it without --auto-resume"
+            )
+
+    def _load_best(self, load: Any) -> None:
+        """Without the files, the Trainer would only warn, and keep the last weights."""
+        self._save_end()
+        state = self._trainer.state
+        folder = distribute(state.best_model_checkpoint, None, skip=NOT_FOR_LOADING)
+        if not folder:
+            raise Error(
+                f"load_best_model_at_end needs {state.best_model_checkpoint}, but no node of the "
+                "job has it; restore that folder, or resume without load_best_model_at_end"
+            )
+        with replaced(state, best_model_checkpoint=folder):
+            load()

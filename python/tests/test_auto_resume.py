@@ -1,0 +1,89 @@
+from contextlib import nullcontext
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from muster import Error, _auto_resume
+from muster._auto_resume import Facts, Record, _continues, replaced
+from muster._lightning_files import _written_after
+from muster._ranks import Ranks
+
+FACTS = Facts(model="model", data="data", settings="settings", folder="out")
+
+
+def continues(changes, *, call=0, is_finished=False, has_other_command=False, has_ended=False):
+    own = Record(replace(FACTS, **dict.fromkeys(changes.split(), "other")), call=0)
+    return _continues(own, Record(FACTS, call, is_finished), has_other_command, has_ended)
+
+
+def test_an_interrupted_training_continues_with_a_timestamp_or_a_split_without_a_seed():
+    assert continues("folder settings")
+    assert continues("data")
+    assert not continues("folder data")
+    assert not continues("model", has_other_command=True)
+
+
+@pytest.mark.parametrize("change", ["model", "data", "settings", "folder"])
+def test_a_training_that_the_script_may_have_skipped_has_to_be_equal(change):
+    assert continues("", is_finished=True)
+    assert continues("", call=1)
+    assert not continues(change, is_finished=True)
+    assert not continues(change, is_finished=True, has_other_command=True)
+    assert not continues(change, call=1)
+
+
+def test_the_training_of_a_program_that_has_ended_can_be_extended():
+    ended = {"is_finished": True, "has_ended": True}
+    assert continues("settings", **ended)
+    assert continues("folder data settings", has_other_command=True, **ended)
+    assert not continues("folder", **ended)
+
+
+@pytest.mark.parametrize(
+    ("replicas", "processes", "size", "expected"),
+    [(1, 4, 4, Ranks(0, 4, 0, 4)), (2, 1, 4, Ranks(0, 4, 0, 2)), (1, 2, 1, None), (2, 1, 1, None)],
+)
+def test_all_processes_of_the_job_have_to_train_together(
+    monkeypatch, replicas, processes, size, expected
+):
+    refusals = []
+    monkeypatch.setattr(_auto_resume, "refuse", refusals.append)
+    variables = {"RANK": 0, "LOCAL_RANK": 0, "LOCAL_WORLD_SIZE": processes}
+    variables |= {"WORLD_SIZE": replicas * processes, "MUSTER_GANG_SIZE": replicas}
+    for name, value in variables.items():
+        monkeypatch.setenv(name, str(value))
+    assert _auto_resume.find_ranks(0, size, 0) == expected
+    assert len(refusals) == (expected is None)
+
+
+@pytest.mark.parametrize(
+    ("version", "needs", "is_supported"),
+    [("4.46.0", "upper", True), ("4.9.2", "upper", False), ("6.0.dev0", "upper _gone", False)],
+)
+def test_an_unsupported_version_is_refused(monkeypatch, version, needs, is_supported):
+    refusals = []
+    monkeypatch.setattr(_auto_resume, "refuse", refusals.append)
+    assert _auto_resume.is_supported("library", version, (4, 46), {"": needs}) == is_supported
+    assert len(refusals) == (not is_supported)
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("", None), ("90", 90), ("0", 0), ("10m", 0)])
+def test_the_interval_is_a_number_of_seconds(monkeypatch, text, seconds):
+    monkeypatch.setenv("MUSTER_CHECKPOINT_EVERY", text)
+    with pytest.raises(Error) if seconds == 0 else nullcontext():
+        assert _auto_resume._fixed_interval() == seconds
+
+
+def test_replaced_attributes_return_after_an_error():
+    owner = SimpleNamespace(own=1)
+    with pytest.raises(KeyError), replaced(owner, own=2, added=3):
+        raise KeyError(owner.own + owner.added)
+    assert vars(owner) == {"own": 1}
+
+
+def test_only_files_from_after_the_checkpoint_are_superseded(tmp_path):
+    journal = tmp_path / "journal"
+    assert _written_after(journal, 0) == set()
+    journal.write_text('[4, "a.ckpt"]\n[8, "b.ckpt"]\n[12, "c.c')
+    assert _written_after(journal, 4) == {"b.ckpt"}
