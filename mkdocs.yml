@@ -56,13 +56,7 @@ extra:
     - model-servers.md
     - pipelines.md
     - queues.md
-    - reference/cluster/clocks.md
     - reference/cluster/user-namespaces.md
-    - reference/serving/replicas.md
-    - reference/serving/versions.md
-    - reference/run-records.md
-    - reference/training/checkpoint-storage.md
-    - reference/training/package-versions.md
     - reference/training/resuming.md
     - serving.md
 

@@ -32,10 +32,11 @@ const SECTIONS: [Section; 5] = [
                 "MUSTER_ENVIRONMENTS",
                 "The directory of a node's cached [environments](training/environments.md)",
             ),
-            ("MUSTER_RECORD", "`0` turns off the [recording](run-records.md) of code in place"),
+            ("MUSTER_RECORD", "`0` turns off the [recording](runs.md) of code in place"),
             (
                 "MUSTER_BUCKET_IDENTITY",
-                "Where the machine gets [credentials for buckets](security/secrets.md#a-machines-identity-for-buckets): \
+                "Where the machine gets \
+                 [credentials for buckets](security/secrets.md#a-machines-identity-for-buckets): \
                  `instance`, `web-identity` or `container`",
             ),
             ("MUSTER_BUCKET_NAMESPACES", "The namespaces that may use those credentials, or `*`"),
@@ -99,7 +100,7 @@ const SECTIONS: [Section; 5] = [
             (
                 "MUSTER_CHECKPOINT_UPLOAD",
                 "In a job: the default of `upload` in `muster.init`; see [checkpoint \
-                 storage](training/checkpoint-storage.md)",
+                 storage](training/checkpoints.md#nodes-that-share-nothing)",
             ),
             (
                 "MUSTER_ALLOW_EPHEMERAL_CHECKPOINTS",

@@ -4,7 +4,7 @@
 //! The copier copies its replica's shards to another node and uploads them to the storage. Before a
 //! replica resumes, the copier fetches the shards that its node lacks. The Python module starts one
 //! copier in each replica, so it runs with the program's user, mounts and credentials. See
-//! docs/reference/training/checkpoint-storage.md.
+//! docs/reference/training/checkpoints.md.
 
 mod copier;
 mod error;

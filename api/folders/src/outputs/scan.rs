@@ -1,4 +1,4 @@
-//! The one search for what a job has written. It blocks, and runs with the job's rights.
+//! Searches for what a job has written. It blocks, and runs with the job's rights.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};

@@ -1,7 +1,7 @@
 //! JAXJob (`kubeflow.org/v1`): defaults, validation, expansion.
 //!
 //! The contract is that of the v1 training operator (`pkg/webhooks/jax`, `pkg/controller.v1/jax`);
-//! where Muster differs, `docs/compatibility/training-operator.md` says why. Worker 0 is the
+//! where Muster differs, `docs/compatibility/training-operator.md` says how. Worker 0 is the
 //! coordinator of `jax.distributed`.
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //!
 //! The contracts are those of `kubeflow/mpi-operator` and of the v1 training operator
 //! (`pkg/controller.v1/mpi`); where Muster differs, `docs/compatibility/training-operator.md` says
-//! why. Upstream reaches the Workers by ssh (v2beta1) or `kubectl exec` (v1). Here `mpirun` is
+//! how. Upstream reaches the Workers by ssh (v2beta1) or `kubectl exec` (v1). Here `mpirun` is
 //! given [`files::RSH`] as its remote shell, which hands host and command to `muster rsh`. Hosts
 //! have the names that upstream gives them. The nodes add the rest, see `muster_shim::mpi`.
 //!

@@ -1,7 +1,7 @@
 //! MXJob (`kubeflow.org/v1`, until v1.8 of the training operator): defaults, validation, expansion.
 //!
 //! The contract is that of `pkg/apis/kubeflow.org/v1/mxnet_*` and `pkg/controller.v1/mxnet` at
-//! v1.8.1; where Muster differs, `docs/compatibility/training-operator.md` says why. It runs
+//! v1.8.1; where Muster differs, `docs/compatibility/training-operator.md` says how. It runs
 //! MXNet's parameter servers (`MXTrain`), BytePS, and TVM's auto-tuning (`MXTune`). Replicas find
 //! each other through `MX_CONFIG` and the `DMLC_*` variables.
 

@@ -2,7 +2,7 @@
 //!
 //! The contract is that of the v1 training operator (`pkg/webhooks/paddlepaddle`,
 //! `pkg/controller.v1/paddlepaddle`); where Muster differs,
-//! `docs/compatibility/training-operator.md` says why. With a Master, which is a parameter server,
+//! `docs/compatibility/training-operator.md` says how. With a Master, which is a parameter server,
 //! the Workers are its trainers; without one they train collectively. Paddle's launcher numbers the
 //! replicas itself, so no rank variable is set.
 

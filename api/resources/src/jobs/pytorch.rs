@@ -2,7 +2,7 @@
 //!
 //! The contract is that of the v1 training operator (`pkg/webhooks/pytorch`,
 //! `pkg/controller.v1/pytorch`); where Muster differs, `docs/compatibility/training-operator.md`
-//! says why. Ranks: the Master first, then the Workers; without a Master, Worker 0 is rank 0.
+//! says how. Ranks: the Master first, then the Workers; without a Master, Worker 0 is rank 0.
 
 mod elastic;
 mod env;

@@ -2,7 +2,7 @@
 //!
 //! The contract is that of the v1 training operator (`pkg/webhooks/tensorflow`,
 //! `pkg/controller.v1/tensorflow`); where Muster differs, `docs/compatibility/training-operator.md`
-//! says why. Ranks: the Chief (or Master) first, then the Workers, the parameter servers, the
+//! says how. Ranks: the Chief (or Master) first, then the Workers, the parameter servers, the
 //! Evaluators. TensorFlow's servers find each other through `TF_CONFIG`, in which every replica has
 //! a port of its own.
 

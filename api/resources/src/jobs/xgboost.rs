@@ -2,7 +2,7 @@
 //!
 //! The contract is that of the v1 training operator (`pkg/webhooks/xgboost`,
 //! `pkg/controller.v1/xgboost`); where Muster differs, `docs/compatibility/training-operator.md`
-//! says why. Ranks: the Master first, then the Workers. The program of the Master opens XGBoost's
+//! says how. Ranks: the Master first, then the Workers. The program of the Master opens XGBoost's
 //! tracker at `MASTER_ADDR:MASTER_PORT`.
 
 #[cfg(test)]

@@ -240,7 +240,7 @@ keys! {
         value_type: ValueType::Flag,
         default: "`true`",
         description: "Record what a run in place reads and writes, and keep \
-            [copies of its outputs](run-records.md#outputs-of-a-run-in-place).",
+            [copies of its outputs](runs.md#outputs-of-a-run-in-place).",
     }
     HANG_AFTER = "muster.dev/hang-after" {
         scopes: POD,
@@ -380,8 +380,8 @@ keys! {
         value_type: ValueType::Text,
         default: "",
         description: "An update that gives this annotation a new value \
-            [continues](training/resuming.md) a job that has ended, from its checkpoints. The same \
-            update may change the whole `spec` of an ended or suspended job.",
+            [continues](runs.md#continuing-a-run) a job that has ended, from its checkpoints. The \
+            same update may change the whole `spec` of an ended or suspended job.",
     }
     AFTER = "muster.dev/after" {
         scopes: &[Scope::Job],
@@ -593,7 +593,7 @@ keys! {
         value_type: ValueType::Text,
         default: "",
         description: "Agents from version 0.3 on set it to `true`. Only such nodes get replicas of \
-            [services](serving/replicas.md).",
+            [services](serving/gateway.md#replicas).",
     }
     RUN_AS = "muster.dev/run-as" {
         scopes: &[Scope::Namespace],

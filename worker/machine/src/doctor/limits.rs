@@ -100,7 +100,7 @@ fn check_namespaces() -> Finding {
         "Start this container with CAP_SYS_ADMIN, if its provider allows that."
     } else {
         "Allow user namespaces with the sysctl user.max_user_namespaces, or on Ubuntu with the \
-         AppArmor profile in docs/reference/cluster/user-namespaces.md."
+         AppArmor profile in docs/reference/cluster/machines.md."
     };
     let message = format!(
         "this user may not mount ({error}), so images need a container engine, and some volumes \

@@ -69,6 +69,6 @@ pub fn how_to_allow_mounts() -> &'static str {
     } else {
         "run the agent as root, or allow user namespaces on the node (sysctl \
          user.max_user_namespaces, or on Ubuntu the AppArmor profile in \
-         docs/reference/cluster/user-namespaces.md)"
+         docs/reference/cluster/machines.md)"
     }
 }

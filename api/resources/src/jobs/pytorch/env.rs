@@ -85,6 +85,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
     if let Some(elastic) = plan.elastic {
         env.extend(elastic.max_restarts.map(|limit| ("PET_MAX_RESTARTS", text(&limit))));
         if elastic.standalone {
+            // Upstream sets an empty value, which torchrun cannot parse.
             env.push(("PET_STANDALONE", text(&1)));
         }
     }
