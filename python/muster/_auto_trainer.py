@@ -15,7 +15,7 @@ import torch
 import transformers
 from transformers.trainer_callback import TrainerCallback
 
-from . import Error, _auto_resume, _fingerprint
+from . import Error, _auto_resume, _fingerprint, _trainer_snapshot
 from ._auto_resume import Facts, Training, portable, replaced
 from ._best_model import distribute, values_of_all_ranks
 from ._callbacks import capture_random_state, exit_if_stopping, restore_random_state
@@ -25,7 +25,7 @@ from ._trainer_files import FOLDER, NOT_FOR_LOADING, has_finished
 
 _OLDEST_VERSION = (4, 46)
 _METHODS = (
-    "_save_checkpoint _get_output_dir _load_best_model _maybe_log_save_evaluate get_batch_samples"
+    "_save_checkpoint _load_rng_state _load_best_model _maybe_log_save_evaluate get_batch_samples"
 )
 # The number of steps and epochs is left out, so that a finished training can be extended.
 _SETTINGS = (
@@ -104,6 +104,7 @@ class AutoResume(TrainerCallback):
                 f"{type(self._trainer).__name__} has not loaded the checkpoint of step "
                 f"{resume.step}; run it without --auto-resume"
             )
+        self._can_take_snapshot = _trainer_snapshot.is_possible(self._trainer)
         self._order = GradientOrder(self._trainer.model_wrapped, resume)
         if resume:
             self._restore(self._training.load_rank_state(), control)
@@ -140,27 +141,34 @@ class AutoResume(TrainerCallback):
             self._save(is_finished=True)
 
     def _save(self, *, is_finished: bool) -> None:
-        trainer, state = self._trainer, self._trainer.state
-        self._is_due = False
-        with self._training.save(state.global_step, is_finished=is_finished) as new:
-            self._training.save_rank_state(new, self._rank_state(is_finished))
+        step = self._trainer.state.global_step
+        name = f"{FOLDER}/checkpoint-{step}"
+        is_best = self._has_new_best
+        self._is_due = self._has_new_best = False
+        with self._training.save(step, is_finished=is_finished) as new:
             self._order.save(new)
-            folder = new.shared(FOLDER)
-            # Saving changes this part of the state, which the script's own checkpoints also hold.
-            kept = {
-                "best_model_checkpoint": state.best_model_checkpoint,
-                "stateful_callbacks": copy.deepcopy(state.stateful_callbacks),
-            }
-            options = dict.fromkeys(["save_only_model", "save_on_each_node", "push_to_hub"], False)
-            with ExitStack() as stack:
-                stack.enter_context(replaced(state, **kept))
-                stack.enter_context(replaced(trainer.args, **options))
-                stack.enter_context(replaced(trainer, _get_output_dir=lambda *_, **__: str(folder)))
-                trainer._save_checkpoint(trainer.model_wrapped, None)
-            trainer.accelerator.wait_for_everyone()
-            if self._has_new_best:
-                self._has_new_best = False
-                self._training.pin_best(new, folder / f"checkpoint-{state.global_step}")
+            # The last and the best checkpoint are whole models, which a user may want to load.
+            if self._can_take_snapshot and not (is_finished or is_best):
+                _trainer_snapshot.save(self._trainer, new, name)
+            else:
+                folder = new.shared(FOLDER)
+                self._let_trainer_save(folder)
+                if is_best:
+                    self._training.pin_best(new, folder.parent / name)
+            self._training.save_rank_state(new, self._rank_state(is_finished))
+
+    def _let_trainer_save(self, folder: Path) -> None:
+        trainer, state = self._trainer, self._trainer.state
+        folder.mkdir(exist_ok=True)
+        # Saving changes this part of the state, which the script's own checkpoints also hold.
+        kept = {
+            "best_model_checkpoint": state.best_model_checkpoint,
+            "stateful_callbacks": copy.deepcopy(state.stateful_callbacks),
+        }
+        options = dict.fromkeys(["save_only_model", "save_on_each_node", "push_to_hub"], False)
+        with replaced(state, **kept), replaced(trainer.args, output_dir=str(folder), **options):
+            trainer._save_checkpoint(trainer.model_wrapped, None)
+        trainer.accelerator.wait_for_everyone()
 
     def _rank_state(self, is_finished: bool) -> dict[str, Any]:
         trainer = self._trainer
@@ -173,6 +181,7 @@ class AutoResume(TrainerCallback):
             "best": best and portable(best),
             "callbacks": [(type(it).__name__, it.state()) for it in self._stateful_callbacks()],
             "losses": losses,
+            "operations": trainer.current_flos,
             "first_step": getattr(trainer, "_initial_global_step", 0),
             "seconds": time.time() - self._started,
             "weights": self._sample_weights(),
@@ -183,6 +192,7 @@ class AutoResume(TrainerCallback):
         trainer = self._trainer
         self._check_weights(saved["weights"])
         self._restore_losses(saved)
+        trainer.current_flos = saved["operations"]
         # For example, the patience that early stopping has used up.
         for callback, (name, exported) in zip(self._stateful_callbacks(), saved["callbacks"]):
             if type(callback).__name__ == name:
@@ -194,6 +204,11 @@ class AutoResume(TrainerCallback):
         self._until_first_epoch.enter_context(replaced(trainer.args, eval_on_start=False))
 
         assert self.resume_path
+        if not any(Path(self.resume_path).glob("rng_state*")):
+            # The checkpoint is a snapshot.
+            self._stack.enter_context(
+                replaced(trainer, _load_rng_state=lambda *_: restore_random_state(saved["random"]))
+            )
         if has_finished(Path(self.resume_path), trainer.state.max_steps):
             # The Trainer would run one more step before it checks whether to stop.
             control.should_training_stop = True

@@ -97,8 +97,6 @@ class Saver:
             yield new
             new._is_open = False
             is_shared_folder = not self._has_copier()
-            if self.description and self._is_first_on_disk():
-                write_description(folder, self.description)
             writer = ShardWriter(new, self._ranks, self._base_of(step), is_shared_folder)
             if not new._futures:
                 writer.check()
@@ -154,6 +152,8 @@ class Saver:
         if new._futures:
             new._futures.wait(self._settings["timeout"] / 1000)
             writer.check()
+        if self.description and self._is_first_on_disk():
+            write_description(new._folder, self.description)
         return writer.seal()
 
     def _finish(self, new: NewCheckpoint, writer: ShardWriter, shards: Shards | None) -> None:

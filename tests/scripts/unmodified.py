@@ -65,24 +65,20 @@ def digest(model):
 def train_transformers(fold):
     import transformers
 
-    result = {}
+    result, saved_steps = {}, []
 
     class Faults(transformers.TrainerCallback):
         def on_step_end(self, args, state, control, **_):
             reach(fold, "step", state.global_step)
 
         def on_save(self, args, state, control, **_):
+            saved_steps.append(state.global_step)
             reach(fold, "save", state.global_step)
 
         def on_train_end(self, *_, **__):
             reach(fold, "end", 0)
 
     class Trainer(transformers.Trainer):
-        def _save_rng_state(self, folder):
-            if ".staging" in str(folder):
-                reach(fold, "commit", self.state.global_step)
-            super()._save_rng_state(folder)
-
         def _load_best_model(self):
             result["last"] = digest(self.model)
             super()._load_best_model()
@@ -109,6 +105,13 @@ def train_transformers(fold):
     callbacks = [Faults(), transformers.EarlyStoppingCallback(3)]
     trainer = Trainer(Model(), arguments, None, training, validation, callbacks=callbacks)
     trainer.remove_callback(transformers.PrinterCallback)
+
+    def before_saving(*_):
+        # The script has saved this step already, so this save is Muster's.
+        if trainer.state.global_step in saved_steps:
+            reach(fold, "commit", trainer.state.global_step)
+
+    trainer.model.register_state_dict_pre_hook(before_saving)
     output = trainer.train()
     return {
         **result,

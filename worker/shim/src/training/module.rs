@@ -30,7 +30,7 @@ macro_rules! sources {
 }
 
 const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 42] = sources![
+const MODULE_SOURCES: [(&str, &str); 43] = sources![
     "muster":
     "__init__.py",
     "_addresses.py",
@@ -68,6 +68,7 @@ const MODULE_SOURCES: [(&str, &str); 42] = sources![
     "_shards.py",
     "_space.py",
     "_trainer_files.py",
+    "_trainer_snapshot.py",
     "_values.py",
     "client.py",
     "keras.py",
