@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use muster_buckets::{Author, Location, NamespaceRules};
-use muster_controllers::Runs;
-use muster_model::{OPERATOR_USER, Reason};
+use muster_controllers::{ModelError, Runs};
+use muster_model::OPERATOR_USER;
 use muster_state::State;
 
 /// Why the bucket of a namespace cannot be opened.
@@ -12,7 +12,7 @@ use muster_state::State;
 pub enum BucketError {
     /// The namespace's Secret cannot be read.
     #[error("{0}")]
-    Secret(Reason),
+    Secret(ModelError),
     #[error(transparent)]
     Settings(#[from] muster_buckets::Error),
 }

@@ -31,6 +31,7 @@ use muster_tuning::Search;
 use serde_json::Value;
 
 use crate::controller::{Controller, Outcome, View};
+use crate::folder_owners::{DIGEST_PREFIX, digests_in};
 use crate::trials::{metric_of, objective_curves};
 use error::StartError;
 pub use observation::WaitReasons;
@@ -62,9 +63,14 @@ impl Experiments {
         let experiments = state.objects_of(EXPERIMENTS);
         let unfinished = experiments
             .filter(|(_, object)| object.phase != COMPLETED && object.json.contains(FOLDER));
-        unfinished.filter_map(|(_, experiment)| {
-            let object: Value = serde_json::from_str(&experiment.json).ok()?;
-            Some(JobOptions::of(&object).sent_folder()?.to_owned())
+        unfinished.flat_map(|(key, experiment)| match experiment.manifest(key) {
+            Ok(object) => {
+                JobOptions::of(&object).sent_folder().map(str::to_owned).into_iter().collect()
+            }
+            // Any folder in its text may be in use.
+            Err(_) => Vec::from_iter(
+                digests_in(&experiment.json).iter().map(|it| format!("{DIGEST_PREFIX}{it}")),
+            ),
         })
     }
 }

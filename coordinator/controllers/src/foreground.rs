@@ -44,9 +44,10 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
         Owned::Object(key) => state.tables().objects.get(key)?.uid.clone(),
     };
     let blocks = |dependent: &Owned| {
-        let object: Option<Value> =
-            manifest_text(state, dependent).and_then(|text| serde_json::from_str(text).ok());
+        // An unreadable dependent may block its owner.
+        let object = manifest_text(state, dependent).map(serde_json::from_str::<Value>);
         object.is_some_and(|object| {
+            let Ok(object) = object else { return true };
             let owners = object["metadata"]["ownerReferences"].as_array().cloned();
             let mut owners = owners.unwrap_or_default().into_iter();
             owners.any(|owner| owner["uid"] == *uid.0 && owner["blockOwnerDeletion"] == true)

@@ -2,10 +2,12 @@
 
 mod steps;
 
-use muster_kinds::{Admitted, JobView, PodGroups, RoleCounts, Runtimes, show};
+use muster_kinds::{Admitted, JobView, PodGroups, RoleCounts, Runtimes, api_version_of, show};
 use muster_model::{GangPhase, JobId, RoleSpec, Uid};
 use muster_state::{CreateJob, Gang, Job, RoleTally, State};
-use serde_json::Value;
+use serde_json::{Value, json};
+
+use crate::stored_manifest::{job_manifest, outline_error, unreadable_outline};
 
 /// The resources of training runtimes.
 const RUNTIME_RESOURCES: [&str; 2] =
@@ -15,7 +17,7 @@ const RUNTIME_RESOURCES: [&str; 2] =
 /// created.
 pub fn known_runtimes(state: &State) -> Runtimes {
     let created = RUNTIME_RESOURCES.into_iter().flat_map(|resource| state.objects_of(resource));
-    // Only objects that parsed are stored.
+    // An unreadable runtime must not stop the jobs that use others. The API reports it.
     Runtimes::with(created.filter_map(|(_, object)| serde_json::from_str(&object.json).ok()))
 }
 
@@ -68,8 +70,10 @@ pub fn shown_job(state: &State, id: JobId, version: u64, ready: Option<bool>) ->
     let job = state.job(id)?;
     let status = state.status(id)?;
     let gang = state.gang(id)?;
-    // Only manifests that parsed are stored.
-    let manifest: Value = serde_json::from_str(&job.manifest).unwrap_or(Value::Null);
+    let manifest = job_manifest(job).unwrap_or_else(|error| {
+        let metadata = json!({"namespace": job.key.namespace, "name": job.key.name});
+        unreadable_outline(api_version_of(&job.key.kind), &job.key.kind.0, &metadata, &error)
+    });
     let mut shown = show(&JobView {
         key: &job.key,
         manifest: &manifest,
@@ -86,7 +90,9 @@ pub fn shown_job(state: &State, id: JobId, version: u64, ready: Option<bool>) ->
         progress: status.progress.as_ref().map(|progress| progress.json.as_str()),
         roles: if job.external { Vec::new() } else { role_counts(job, gang) },
     });
-    if job.gang.steps.is_some() && !job.external {
+    if outline_error(&manifest).is_some() {
+        shown["status"] = manifest["status"].clone();
+    } else if job.gang.steps.is_some() && !job.external {
         steps::add_steps(&mut shown["status"], job, status, gang);
     }
     Some(shown)

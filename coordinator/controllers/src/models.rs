@@ -18,6 +18,7 @@ use serde_json::Value;
 
 pub use self::mounts::{MountRefusal, locate_mounts};
 pub use self::origin::{ModelOutput, OutputFiles, find_output};
+use crate::stored_manifest::find_manifest;
 
 /// What a manifest says about one model.
 #[derive(Debug, Clone, Copy)]
@@ -111,15 +112,15 @@ impl Scope<'_> {
         ObjectKey { resource: resource.to_owned(), namespace, name: name.to_owned() }
     }
 
-    fn object(&self, resource: &str, name: &str) -> Option<Value> {
-        serde_json::from_str(&self.state.tables().objects.get(&self.key(resource, name))?.json).ok()
+    fn object(&self, resource: &str, name: &str) -> Result<Option<Value>, UnreadableStatus> {
+        Ok(find_manifest(self.state, &self.key(resource, name))?)
     }
 
     /// Returns a Secret, or an error if its values are unknown.
     fn secret(&self, name: &str) -> Result<Option<Value>, ModelError> {
         let key = self.key("secrets", name);
         self.state.check_readable(&key).map_err(ModelError::Secret)?;
-        Ok(self.object(&key.resource, name))
+        Ok(self.object(&key.resource, name)?)
     }
 
     fn missing(&self, kind: &'static str, name: &str) -> ModelError {

@@ -163,7 +163,10 @@ impl Controller for Runs {
             status.pipeline_root =
                 root.cloned().unwrap_or_else(|| self.default_root(view).to_owned());
             status.warnings.extend(self.root_warning(view, &status.pipeline_root));
-            status.warnings.extend(manifest_warnings(view));
+            match view.object.manifest(view.key) {
+                Ok(manifest) => status.warnings.extend(manifest_warnings(view, &manifest)),
+                Err(error) => return view.report_unreadable(&error.into()),
+            }
         }
 
         // The deadline starts again when a run is retried.
@@ -194,9 +197,8 @@ impl Controller for Runs {
 
 /// Returns the warnings about a run's manifest. Nobody has seen them if `kfp.Client` or a schedule
 /// has created the run.
-fn manifest_warnings(view: &View<'_>) -> Vec<String> {
-    let manifest = serde_json::from_str(&view.object.json).unwrap_or_default();
-    match admit(view, &manifest) {
+fn manifest_warnings(view: &View<'_>, manifest: &Value) -> Vec<String> {
+    match admit(view, manifest) {
         Ok(Admission::Object(run)) => {
             run.warnings.iter().take(MAX_WARNINGS).map(ToString::to_string).collect()
         }

@@ -59,14 +59,15 @@ pub(super) async fn open(context: &RestContext, caller: &Caller, query: &Query) 
             let versions = versions(&state, &subject.key());
             let version = chosen_version(&versions, query)
                 .ok_or_else(|| not_found("This version of the pipeline was deleted."))?;
-            let mut draft = draft_of(&package_of(&parse_object(version)["spec"]))
-                .map_err(ApiStatus::bad_request)?;
+            let spec: Value =
+                version.spec(&version.uid).map_err(muster_kinds::UnreadableStatus::from)?;
+            let mut draft = draft_of(&package_of(&spec)).map_err(ApiStatus::bad_request)?;
             draft["name"] = save::name_of(&subject.key(), object).into();
             draft["base"] = json!(versions.first().map(|(_, newest)| &newest.uid));
             Ok(draft)
         }
         "PipelineRun" => {
-            let run = parse_object(object);
+            let run = parse_object(&subject.key(), object)?;
             let mut draft = draft_of_run(&run).map_err(ApiStatus::bad_request)?;
             // Saving continues the uploaded pipeline that the run came from.
             let reference = &run["spec"]["pipelineVersion"];

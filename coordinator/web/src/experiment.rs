@@ -14,7 +14,9 @@ use serde_json::{Value, json};
 use super::results::{Column, Entry, Order, Record, Table, Values};
 use super::subject::{Result, Subject, is_allowed};
 use super::training::{MAX_OVERLAID, job_curves, metric_curves};
-use super::view::{View, parse_object, row_with_status, status_of, truncate_text};
+use super::view::{
+    View, parse_object, row_with_manifest, row_with_status, status_of, truncate_text,
+};
 use super::{jobs, log};
 
 /// With more trials than this, the charts show an even sample plus each trial that set a new
@@ -72,16 +74,18 @@ fn observed(objective: &Value, metrics: &[Observed]) -> BTreeMap<String, String>
 }
 
 pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
-    row_with_status(key, object, |status| render_row(view, key, object, &status))
+    row_with_manifest(key, object, |manifest| {
+        row_with_status(key, object, |status| render_row(view, key, object, manifest, &status))
+    })
 }
 
 fn render_row(
     view: View<'_>,
     key: &ObjectKey,
     object: &Object,
+    experiment: &Value,
     status: &ExperimentStatus,
 ) -> Option<Value> {
-    let experiment = parse_object(object);
     let spec = &experiment["spec"];
     let objective = &spec["objective"];
     let metric = objective["objectiveMetricName"].as_str().unwrap_or_default();
@@ -121,14 +125,16 @@ pub(super) fn list(view: View<'_>) -> Value {
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
     status_of::<ExperimentStatus>(&subject.key(), object)?;
-    let experiment = parse_object(object);
+    let experiment = parse_object(&subject.key(), object)?;
     let may_list = is_allowed(view.caller, "list", "Trial", Some(&subject.namespace));
     let owned = if may_list { view.state.owned_index(&object.uid) } else { None };
     let keys = owned.into_iter().flat_map(OwnedIndex::objects);
     let keys =
         keys.filter(|key| key.resource == TRIALS && key.namespace == subject.namespace.as_str());
-    let trials = keys.filter_map(|key| view.state.tables().objects.get(key)).map(parse_object);
-    let results = ExperimentResults::read(&experiment, trials.collect())?;
+    let trials =
+        keys.filter_map(|key| Some(parse_object(key, view.state.tables().objects.get(key)?)));
+    let trials = trials.collect::<std::result::Result<_, _>>()?;
+    let results = ExperimentResults::read(&experiment, trials)?;
 
     let mut records = results.best_so_far();
     records.dedup_by_key(|(_, best)| *best);
@@ -221,7 +227,7 @@ fn trial_table(
 /// Returns the parameters and metrics of an experiment's best trial.
 pub(super) fn best_values(key: &ObjectKey, object: &Object) -> Option<Values> {
     let status: ExperimentStatus = status_of(key, object).ok()?;
-    let experiment = parse_object(object);
+    let experiment = parse_object(key, object).ok()?;
     let assigned =
         experiment["status"]["currentOptimalTrial"]["parameterAssignments"].as_array()?;
     let parameters = assigned.iter().filter_map(|entry| {
@@ -238,7 +244,7 @@ pub(super) fn best_curves(view: View<'_>, key: &ObjectKey) -> Option<Value> {
     if !is_allowed(view.caller, "list", "Trial", Some(&subject.namespace)) {
         return None;
     }
-    let experiment = parse_object(subject.object(view.state).ok()?);
+    let experiment = parse_object(key, subject.object(view.state).ok()?).ok()?;
     let name = experiment["status"]["currentOptimalTrial"]["bestTrialName"].as_str()?;
     let trial = stored_trial(view, &subject, name)?;
     let mut source = recorded_curves(view, trial).unwrap_or_else(|| reported_curves(view, trial));
@@ -331,7 +337,7 @@ fn trial_row(view: View<'_>, experiment: &Subject, listed: &ListedTrial<'_>) -> 
 
 pub(super) fn trial_page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
-    let trial = parse_object(object);
+    let trial = parse_object(&subject.key(), object)?;
     let spec = &trial["spec"];
     let status: TrialStatus = status_of(&subject.key(), object)?;
     let progress = Progress::of(view, Some(object), &status);

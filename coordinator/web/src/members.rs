@@ -25,7 +25,9 @@ pub fn role_of_binding(binding: &Value) -> &str {
 /// Lists the users and groups of the namespaces whose role bindings the user may list.
 pub(super) fn list(view: View<'_>) -> Value {
     let bindings = view.objects("RoleBinding");
-    let bindings: Vec<_> = bindings.map(|(key, object)| (key, parse_object(object))).collect();
+    // An unreadable binding grants nothing.
+    let bindings: Vec<_> =
+        bindings.filter_map(|(key, it)| Some((key, parse_object(key, it).ok()?))).collect();
     let matches = view.filter();
 
     let mut members: BTreeMap<(&str, &str, &str), BTreeSet<&str>> = BTreeMap::new();

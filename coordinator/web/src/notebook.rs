@@ -15,7 +15,7 @@ use muster_state::{Job, Object};
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, not_found};
-use super::view::{View, parse_object, row_with_status, status_of, truncate_text};
+use super::view::{View, row_with_manifest, row_with_status, status_of, truncate_text};
 use super::{jobs, log, tensorboards};
 
 /// Makes the links that sign a browser in to a notebook. The gateway implements them; the trait
@@ -60,16 +60,18 @@ pub(super) fn pod<'v>(view: View<'v>, notebook: &Object) -> Option<&'v Job> {
 }
 
 pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
-    row_with_status(key, object, |status| render_row(view, key, object, &status))
+    row_with_manifest(key, object, |manifest| {
+        row_with_status(key, object, |status| render_row(view, key, object, manifest, &status))
+    })
 }
 
 fn render_row(
     view: View<'_>,
     key: &ObjectKey,
     object: &Object,
+    notebook: &Value,
     status: &NotebookStatus,
 ) -> Option<Value> {
-    let notebook = parse_object(object);
     let phase = if object.status.is_some() { status.phase } else { NotebookPhase::Starting };
     let container = &notebook["spec"]["template"]["spec"]["containers"][0];
     let limits = &container["resources"]["limits"];

@@ -89,7 +89,7 @@ pub(super) fn choices(view: View<'_>, namespace: &str) -> Value {
 
     let mut configurations = Vec::new();
     for (key, object) in objects("PodDefault") {
-        let pod_default = parse_object(object);
+        let Ok(pod_default) = parse_object(key, object) else { continue };
         let spec = &pod_default["spec"];
         // Setting labels is sure to satisfy only a selector without expressions.
         if let Some(labels) = spec["selector"]["matchLabels"].as_object()

@@ -261,12 +261,12 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
     subject.require(caller, "get")?;
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
     let stored = if subject.resource.is_job() {
-        &subject.job(&state)?.manifest
+        muster_controllers::job_manifest(subject.job(&state)?)
     } else {
-        &subject.object(&state)?.json
+        subject.object(&state)?.manifest(subject.key())
     };
 
-    let mut old: Value = serde_json::from_str(stored).unwrap_or_default();
+    let mut old = stored.map_err(muster_kinds::UnreadableStatus::from)?;
     if subject.kind() == "Trial" {
         old = old["spec"]["runSpec"].clone();
     }

@@ -7,13 +7,15 @@ use muster_state::Object;
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed};
-use super::view::{View, parse_object, row_with_status, status_of, truncate_text};
+use super::view::{
+    View, parse_object, row_with_manifest, row_with_status, status_of, truncate_text,
+};
 use super::{jobs, log, notebook};
 
 pub(super) const KIND: &str = "Tensorboard";
 
 pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
-    row_with_status(key, object, |status: TensorboardStatus| {
+    let render = |board: &Value, status: TensorboardStatus| {
         let phase = if object.status.is_some() { status.phase } else { NotebookPhase::Starting };
         Some(json!({
             "kind": KIND,
@@ -24,12 +26,13 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
             "created": object.created,
             "phase": phase,
             "detail": status.message.lines().next().map(truncate_text),
-            "logs": parse_object(object)["spec"]["logspath"].as_str().map(truncate_text),
+            "logs": board["spec"]["logspath"].as_str().map(truncate_text),
             "path": status.path,
             "job": notebook::pod(view, object).and_then(|job| jobs::row(view, job.id)),
             "verbs": Subject::of_object(key)?.verbs(view.caller),
         }))
-    })
+    };
+    row_with_manifest(key, object, |board| row_with_status(key, object, |it| render(board, it)))
 }
 
 pub(super) fn list(view: View<'_>) -> Value {
@@ -55,7 +58,7 @@ pub(super) fn of_job(view: View<'_>, job: &Subject) -> Option<Value> {
         return None;
     }
     for (key, object) in view.state.objects_in(TENSORBOARDS, job.namespace.as_str()) {
-        let board = parse_object(object);
+        let Ok(board) = parse_object(key, object) else { continue };
         let logs = board["spec"]["logspath"].as_str().map(LogsPath::parse);
         if matches!(logs, Some(Ok(LogsPath::Job { name, .. })) if name == job.name) {
             return Some(Subject::of_object(key)?.reference());

@@ -140,13 +140,13 @@ impl<'v> View<'v> {
 }
 
 /// Returns an object with its uid and status.
-pub(super) fn parse_object(object: &Object) -> Value {
-    let mut value: Value = serde_json::from_str(&object.json).unwrap_or_default();
+pub(super) fn parse_object(key: &ObjectKey, object: &Object) -> Result<Value, UnreadableStatus> {
+    let mut value: Value = object.manifest(key)?;
     value["metadata"]["uid"] = json!(object.uid);
     if let Some(text) = &object.status {
         value["status"] = muster_kinds::shown_status(text);
     }
-    value
+    Ok(value)
 }
 
 pub(super) fn status_of<S: ResourceStatus>(
@@ -163,15 +163,28 @@ pub(super) fn row_with_status<S: ResourceStatus>(
     object: &Object,
     row: impl FnOnce(S) -> Option<Value>,
 ) -> Option<Value> {
-    let error = match status_of(key, object) {
-        Ok(status) => return row(status),
-        Err(error) => error,
-    };
+    match status_of(key, object) {
+        Ok(status) => row(status),
+        Err(error) => Some(with_error(row(S::default())?, &error)),
+    }
+}
 
-    let mut row = row(S::default())?;
+/// Like [`row_with_status`], for a row that is rendered from the manifest.
+pub(super) fn row_with_manifest(
+    key: &ObjectKey,
+    object: &Object,
+    row: impl FnOnce(&Value) -> Option<Value>,
+) -> Option<Value> {
+    match parse_object(key, object) {
+        Ok(manifest) => row(&manifest),
+        Err(error) => Some(with_error(row(&Value::Null)?, &error)),
+    }
+}
+
+fn with_error(mut row: Value, error: &UnreadableStatus) -> Value {
     row["phase"] = "Unreadable".into();
     row["detail"] = truncate_text(&error.to_string()).into();
-    Some(row)
+    row
 }
 
 /// Counts the GPUs of any vendor, including MIG slices.

@@ -9,7 +9,7 @@ use muster_state::DataPhase;
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed};
-use super::view::{View, parse_object};
+use super::view::{View, row_with_manifest};
 use super::{files, jobs};
 
 pub(super) const KIND: &str = "PersistentVolumeClaim";
@@ -29,19 +29,21 @@ fn row(view: View<'_>, key: &ObjectKey) -> Option<Value> {
         Some(_) => "Bound",
         None => "Released",
     };
-    let claim = object.map(parse_object).unwrap_or_default();
     let nodes: Vec<&str> = copies.iter().map(|(_, copy)| copy.node.as_str()).collect();
     let bytes = copies.iter().filter_map(|(_, copy)| copy.bytes).reduce(u64::saturating_add);
-    Some(json!({
-        "kind": KIND,
-        "namespace": key.namespace,
-        "name": key.name,
-        "phase": phase,
-        "created": object.map(|object| object.created),
-        "requested": claim["spec"]["resources"]["requests"]["storage"],
-        "nodes": nodes,
-        "bytes": bytes,
-    }))
+    let row = |claim: &Value| {
+        Some(json!({
+            "kind": KIND,
+            "namespace": key.namespace,
+            "name": key.name,
+            "phase": phase,
+            "created": object.map(|object| object.created),
+            "requested": claim["spec"]["resources"]["requests"]["storage"],
+            "nodes": nodes,
+            "bytes": bytes,
+        }))
+    };
+    object.map_or_else(|| row(&Value::Null), |object| row_with_manifest(key, object, row))
 }
 
 pub(super) fn list(view: View<'_>) -> Value {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use muster_controllers::shown_job;
+use muster_controllers::{outline_error, shown_job};
 use muster_model::{JobId, JobKey, Rank, ReplicaId, Uid};
 use muster_proto::v1 as wire;
 use muster_state::{IndexGroup, State};
@@ -35,6 +35,9 @@ pub fn job_object(state: &State, id: JobId) -> Option<Value> {
     let job = state.job(id)?;
     let ready = (job.gang.size() == 1).then(|| first_replica_ready(state, id)).flatten();
     let mut object = shown_job(state, id, version_of(state.job_version(id)), ready)?;
+    if let Some(error) = outline_error(&object) {
+        tracing::warn!("{error}");
+    }
     if job.deleting.is_some() {
         make_kubectl_apply_again(&mut object);
     }

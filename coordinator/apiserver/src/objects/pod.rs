@@ -225,8 +225,8 @@ pub(super) fn spec(role: &RoleSpec, job: &Job) -> Value {
 fn restart_policy(role: &RoleSpec, job: &Job) -> &'static str {
     // A Job replaces a failed pod under either policy, so its gang does not tell them apart.
     let is_never_in_template = || {
-        let manifest: Value = serde_json::from_str(&job.manifest).unwrap_or_default();
-        manifest["spec"]["template"]["spec"]["restartPolicy"] == "Never"
+        let manifest = muster_controllers::job_manifest(job);
+        manifest.is_ok_and(|it| it["spec"]["template"]["spec"]["restartPolicy"] == "Never")
     };
     match role.restart {
         RestartPolicy::Always => "Always",

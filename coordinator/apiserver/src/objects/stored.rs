@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_controllers::unreadable_outline;
 use muster_kinds::{ObjectView, OwnedObject, QuotaResource, Resource, Source, shown_status};
 use muster_model::{Namespace, ObjectKey, Reason, SourceKind, Timestamp, Uid};
 use muster_state::{MISSING_KEY_ANNOTATION, OwnedIndex, State, UNREADABLE_TYPE, limit_of};
@@ -20,8 +21,17 @@ pub fn object_key(resource: Resource, namespace: &str, name: &str) -> ObjectKey 
 /// Renders a stored object. Returns `None` if it does not exist.
 pub fn stored_object(state: &State, resource: Resource, key: &ObjectKey) -> Option<Value> {
     let object = state.tables().objects.get(key)?;
-    // Stored objects are always valid JSON.
-    let manifest: Value = serde_json::from_str(&object.json).ok()?;
+    let version = state.tables().objects.version(key);
+    let manifest: Value = match object.manifest(key) {
+        Ok(manifest) => manifest,
+        Err(error) => {
+            tracing::warn!("{error}");
+            let info = resource.info();
+            let metadata = json!({"namespace": key.namespace, "name": key.name, "uid": object.uid});
+            let outline = unreadable_outline(&info.api_version(), info.kind, &metadata, &error);
+            return Some(with_version(outline, version));
+        }
+    };
     let usage = Namespace::new(key.namespace.as_str()).ok();
     let usage = usage.zip(object.quota.as_ref());
     let usage =
@@ -47,7 +57,7 @@ pub fn stored_object(state: &State, resource: Resource, key: &ObjectKey) -> Opti
     if is_claim && state.is_claim_lost(&key.namespace, &key.name) {
         shown["status"]["phase"] = "Lost".into();
     }
-    Some(with_version(shown, state.tables().objects.version(key)))
+    Some(with_version(shown, version))
 }
 
 /// Returns why a rendered object has no values, if it is a Secret whose key is missing. Lists show

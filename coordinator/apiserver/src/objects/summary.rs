@@ -160,7 +160,10 @@ fn detail(
 
 /// Explains why a stopped job has not been removed yet.
 fn deletion_detail(job: &Job) -> String {
-    let manifest: serde_json::Value = serde_json::from_str(&job.manifest).unwrap_or_default();
+    let manifest = match muster_controllers::job_manifest(job) {
+        Ok(manifest) => manifest,
+        Err(error) => return format!("is being deleted, but {error}"),
+    };
     let finalizers = manifest["metadata"]["finalizers"].as_array().into_iter().flatten();
     let names: Vec<&str> = finalizers.filter_map(serde_json::Value::as_str).collect();
     match names.join(", ") {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use muster_apimachinery::{FieldSelector, LabelSelector};
+use muster_controllers::outline_error;
 use serde_json::{Value, json};
 
 use crate::objects::{PodTemplate, set_version};
@@ -118,10 +119,11 @@ impl CachedObject {
         }
     }
 
-    pub(super) fn matches_labels(&self, selector: &LabelSelector) -> bool {
+    pub(crate) fn matches_labels(&self, selector: &LabelSelector) -> bool {
         match &self.0 {
-            Form::Whole(object) => selector.matches(object),
-            Form::Pod { .. } if *selector == LabelSelector::default() => true,
+            _ if *selector == LabelSelector::default() => true,
+            // A negated requirement must not select an object with unknown labels for deletion.
+            Form::Whole(object) => selector.matches(object) && outline_error(object).is_none(),
             Form::Pod { pod, .. } => {
                 let mut object = json!({"metadata": {}});
                 object["metadata"]["labels"] = pod.template.labels_with(pod.own_labels());

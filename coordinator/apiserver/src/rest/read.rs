@@ -250,8 +250,10 @@ pub(super) async fn get(
     request: &ResourceRequest,
 ) -> Result<HttpResponse, ApiStatus> {
     let object = target_object(context, request).await?;
-    if let Some(reason) = crate::objects::unreadable_reason(&object) {
-        let status = ApiStatus::new(StatusReason::InternalError, reason.to_string());
+    let reason = crate::objects::unreadable_reason(&object).map(|reason| reason.to_string());
+    if let Some(message) = reason.as_deref().or_else(|| muster_controllers::outline_error(&object))
+    {
+        let status = ApiStatus::new(StatusReason::InternalError, message);
         return Err(status.about(request.target.info(), &request.target.name));
     }
 

@@ -65,6 +65,7 @@ fn refusal_status(info: &ResourceInfo, name: &str, refusal: &Refusal) -> ApiStat
         Refusal::Renamed { .. } | Refusal::Patch(_) | Refusal::Duplicate { .. } => {
             ApiStatus::bad_request(refusal.to_string())
         }
+        Refusal::Unreadable(message) => about(StatusReason::InternalError, message.clone()),
         Refusal::Shipped => {
             let message = format!("{} {name:?}: {refusal}", info.qualified());
             about(StatusReason::MethodNotAllowed, message)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use muster_driver::DriverError;
 use muster_kinds::{Resource, Source};
-use muster_model::{Millis, Namespace, Reason, RequestId, Uid};
+use muster_model::{Millis, Namespace, Reason, RequestId, Uid, UnreadableManifest};
 use muster_state::{
     Apply, Body, DeleteJob, DeleteObject, Index, Owned, PutObject, State, UpdateJob,
 };
@@ -188,7 +188,8 @@ impl Writer {
         owner: &Uid,
     ) -> Result<(), WriteError> {
         for _ in 0..MAX_ATTEMPTS {
-            let commands = orphan_commands(&state, owner);
+            let commands = orphan_commands(&state, owner)
+                .map_err(|error| Refusal::Unreadable(error.to_string()))?;
             if commands.is_empty() {
                 return Ok(());
             }
@@ -220,43 +221,55 @@ fn delete_command(deletion: &Deletion, old: &Existing) -> Result<Body, Refusal> 
 
 /// Returns the commands that remove `owner` from its dependents, except from those that are already
 /// being deleted.
-pub(super) fn orphan_commands(state: &State, owner: &Uid) -> Vec<Apply> {
+pub(super) fn orphan_commands(
+    state: &State,
+    owner: &Uid,
+) -> Result<Vec<Apply>, UnreadableManifest> {
     let tables = state.tables();
-    let orphan = |owned: Owned| match owned {
-        Owned::Job(id) => {
-            let job = state.job(id).filter(|job| job.deleting.is_none())?;
-            Some(Apply::Update(Box::new(UpdateJob {
-                key: job.key.clone(),
-                based_on: state.tables_of(id).jobs.version(&id)?,
-                manifest: without_owner(&job.manifest, owner)?.to_string(),
-                managed: None,
-                gang: job.gang.clone(),
-                spec_changed: false,
-                reopens: false,
-                held: job.held,
-                owner: None,
-            })))
+    let mut commands = Vec::new();
+    for owned in state.owned(owner) {
+        match owned {
+            Owned::Job(id) => {
+                if let Some(job) = state.job(id).filter(|job| job.deleting.is_none())
+                    && let Some(based_on) = state.tables_of(id).jobs.version(&id)
+                    && let Some(manifest) =
+                        without_owner(muster_controllers::job_manifest(job)?, owner)
+                {
+                    commands.push(Apply::Update(Box::new(UpdateJob {
+                        key: job.key.clone(),
+                        based_on,
+                        manifest: manifest.to_string(),
+                        managed: None,
+                        gang: job.gang.clone(),
+                        spec_changed: false,
+                        reopens: false,
+                        held: job.held,
+                        owner: None,
+                    })));
+                }
+            }
+            Owned::Object(key) => {
+                if let Some(object) = tables.objects.get(&key).filter(|it| it.deleting.is_none())
+                    && let Some(manifest) = without_owner(object.manifest(&key)?, owner)
+                {
+                    commands.push(Apply::PutObject(Box::new(PutObject {
+                        based_on: tables.objects.version(&key),
+                        uid: object.uid.clone(),
+                        held: object.held,
+                        quota: object.quota.clone(),
+                        json: manifest.to_string(),
+                        key,
+                        owner: None,
+                    })));
+                }
+            }
         }
-        Owned::Object(key) => {
-            let object = tables.objects.get(&key).filter(|object| object.deleting.is_none())?;
-            Some(Apply::PutObject(Box::new(PutObject {
-                based_on: tables.objects.version(&key),
-                uid: object.uid.clone(),
-                held: object.held,
-                quota: object.quota.clone(),
-                json: without_owner(&object.json, owner)?.to_string(),
-                key,
-                owner: None,
-            })))
-        }
-    };
-
-    state.owned(owner).filter_map(orphan).collect()
+    }
+    Ok(commands)
 }
 
 /// Removes `owner` from the owner references of a manifest. Returns `None` if it is not among them.
-fn without_owner(manifest: &str, owner: &Uid) -> Option<Value> {
-    let mut manifest: Value = serde_json::from_str(manifest).ok()?;
+fn without_owner(mut manifest: Value, owner: &Uid) -> Option<Value> {
     let owners = manifest["metadata"]["ownerReferences"].as_array_mut()?;
     let before = owners.len();
     owners.retain(|reference| reference["uid"] != owner.0.as_str());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_controllers::job_manifest;
 use muster_kinds::{Resource, Source};
 use muster_model::{GangSpec, JobKey, JobKind, JobName, Namespace, Uid};
 use muster_state::{Index, Job, State};
@@ -16,7 +17,8 @@ use crate::objects::{
 pub(super) struct Existing {
     /// The object as clients see it.
     pub(super) rendered: Value,
-    /// The stored manifest, without `metadata.managedFields`.
+    /// The stored manifest, without `metadata.managedFields`. If it is unreadable, this is the
+    /// outline that clients see, and the object can only be deleted.
     pub(super) manifest: Value,
     /// `metadata.managedFields`, or null if none are stored.
     pub(super) managed: Value,
@@ -53,10 +55,10 @@ pub(super) fn find(
     if resource.is_job() {
         let id = state.job_id(&job_key(resource, namespace, name)?)?;
         let job = state.job(id)?;
+        let rendered = managed_object(state, id)?;
         return Some(Existing {
-            rendered: managed_object(state, id)?,
-            // Stored manifests are always valid JSON.
-            manifest: serde_json::from_str(&job.manifest).unwrap_or_default(),
+            manifest: job_manifest(job).unwrap_or_else(|_| rendered.clone()),
+            rendered,
             managed: serde_json::from_str(&job.managed).unwrap_or_default(),
             version: state.tables_of(id).jobs.version(&id),
             uid: job.uid.clone(),
@@ -67,10 +69,11 @@ pub(super) fn find(
 
     let key = object_key(resource, namespace, name);
     if let Some(object) = state.tables().objects.get(&key) {
-        let mut manifest: Value = serde_json::from_str(&object.json).unwrap_or_default();
+        let rendered = stored_object(state, resource, &key)?;
+        let mut manifest = object.manifest(&key).unwrap_or_else(|_| rendered.clone());
         let metadata = manifest["metadata"].as_object_mut();
         return Some(Existing {
-            rendered: stored_object(state, resource, &key)?,
+            rendered,
             managed: metadata
                 .and_then(|fields| fields.shift_remove("managedFields"))
                 .unwrap_or_default(),

@@ -52,6 +52,11 @@ impl Planner<'_> {
         let (namespace, name) = write.namespace_and_name();
         let old = name
             .and_then(|name| existing::find(self.state, self.cluster, resource, namespace, name));
+        if let Some(error) =
+            old.as_ref().and_then(|old| muster_controllers::outline_error(&old.rendered))
+        {
+            return Err(Refusal::Unreadable(error.to_owned()));
+        }
         if let Some(old) = old.as_ref().filter(|old| old.is_deleting && old.job.is_some())
             && let Some(manifest) = submitted_manifest(write)
         {

@@ -67,6 +67,9 @@ pub enum Refusal {
     /// The operation is not allowed on this object.
     #[error("{0}")]
     Forbidden(String),
+    /// A stored manifest that the write depends on does not parse.
+    #[error("{0}")]
+    Unreadable(String),
 }
 
 fn describe_conflicts(conflicts: &[FieldConflict]) -> String {

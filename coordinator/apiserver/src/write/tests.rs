@@ -282,6 +282,28 @@ fn a_finalizer_holds_a_job_and_can_be_taken_off_it() {
 }
 
 #[test]
+fn an_unreadable_object_is_shown_as_such_and_is_not_overwritten() {
+    let mut member = Member::new();
+    member.submit(Body::PutObject(muster_state::PutObject {
+        key: object_key(resource("ConfigMap"), "default", "one"),
+        based_on: None,
+        uid: Uid("torn".into()),
+        json: "{".into(),
+        held: false,
+        quota: None,
+        owner: None,
+    }));
+
+    assert_eq!(member.get("ConfigMap")["status"]["phase"], "Unreadable");
+    let shown = crate::rest::CachedObject::from(member.get("ConfigMap"));
+    let negated = muster_apimachinery::LabelSelector::parse("keep!=true").unwrap();
+    assert!(!shown.matches_labels(&negated));
+    let written = member.write(MUSTER_MANAGER, "ConfigMap", apply(configmap("1")));
+    assert!(matches!(written, Err(Refusal::Unreadable(_))), "{written:?}");
+    member.write(MUSTER_MANAGER, "PyTorchJob", apply(job(json!({})))).expect("it is unrelated");
+}
+
+#[test]
 fn an_owner_must_be_in_the_same_namespace() {
     let mut member = Member::new();
     member.write(MUSTER_MANAGER, "ConfigMap", apply(configmap("1"))).expect("it is new");
@@ -307,7 +329,7 @@ fn what_an_orphaned_owner_owned_stays_without_it() {
     member.write(MUSTER_MANAGER, "Secret", apply(secret)).expect("it is new");
 
     let uid = Uid(uid.as_str().expect("it has one").to_owned());
-    let commands = orphan_commands(&member.state, &uid);
+    let commands = orphan_commands(&member.state, &uid).unwrap();
     assert_eq!(commands.len(), 2);
     member.submit(Body::Apply(commands));
     let key = object_key(resource("ConfigMap"), "default", "one");
@@ -317,7 +339,7 @@ fn what_an_orphaned_owner_owned_stays_without_it() {
         unchanged_since: None,
         released: false,
     }));
-    assert!(orphan_commands(&member.state, &uid).is_empty());
+    assert!(orphan_commands(&member.state, &uid).unwrap().is_empty());
     for kind in ["PyTorchJob", "Secret"] {
         let owners = member.get(kind)["metadata"]["ownerReferences"].clone();
         assert_eq!(owners, json!([other]), "{kind}");

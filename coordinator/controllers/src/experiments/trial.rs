@@ -22,6 +22,7 @@ use super::{Experiment, ExperimentStatus};
 use crate::admission::admit_trial;
 use crate::controller::View;
 use crate::services::{suggestion_services, unreadable_service};
+use crate::stored_manifest::find_manifest;
 use crate::trials::{API_VERSION, TRIALS};
 
 /// The label that holds the name of a trial's experiment.
@@ -197,8 +198,7 @@ impl Experiment<'_> {
             name: config_map_name.clone(),
         };
         let name = format!("{config_map_namespace}/{config_map_name}");
-        let object = self.view.state.tables().objects.get(&key);
-        let object = object.and_then(|object| serde_json::from_str::<Value>(&object.json).ok());
+        let object = find_manifest(self.view.state, &key).map_err(UnreadableStatus::from)?;
         // A user who may create experiments here is not necessarily allowed to read other
         // namespaces.
         let is_own = *config_map_namespace == self.view.key.namespace;

@@ -31,7 +31,7 @@ pub(super) fn remote(
     request: &ModelRequest<'_>,
 ) -> Result<ModelLocation, ModelError> {
     let account_name = request.service_account.unwrap_or("default");
-    let account = match scope.object("serviceaccounts", account_name) {
+    let account = match scope.object("serviceaccounts", account_name)? {
         Some(account) => account,
         None if account_name == "default" || request.secret.is_some() => Value::Null,
         None => return Err(scope.missing("ServiceAccount", account_name)),

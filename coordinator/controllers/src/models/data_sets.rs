@@ -140,7 +140,13 @@ pub fn pin(
 }
 
 /// Returns the versions and aliases that the unfinished work of a namespace names.
-pub fn uses(state: &State, namespace: &str) -> Vec<ModelUse> {
+///
+/// # Errors
+/// A manifest that may name one cannot be read.
+pub fn uses(
+    state: &State,
+    namespace: &str,
+) -> Result<Vec<ModelUse>, muster_model::UnreadableManifest> {
     let mut uses = Vec::new();
     let mut add = |user: String, name: &str, version: &str| {
         uses.push(ModelUse { service: user, model: name.to_owned(), version: version.to_owned() });
@@ -164,7 +170,7 @@ pub fn uses(state: &State, namespace: &str) -> Vec<ModelUse> {
             if !object.json.contains(MOUNTS) || crate::ended_at(state, key, object).is_some() {
                 continue;
             }
-            let Ok(mut manifest) = serde_json::from_str(&object.json) else { continue };
+            let mut manifest = object.manifest(key)?;
             for annotations in annotations_with_mounts(&mut manifest) {
                 for (_, name, version) in mounts_in(annotations).filter_map(data_mount) {
                     add(format!("{noun} {}", key.name), name, version);
@@ -172,7 +178,7 @@ pub fn uses(state: &State, namespace: &str) -> Vec<ModelUse> {
             }
         }
     }
-    uses
+    Ok(uses)
 }
 
 fn annotations_with_mounts(value: &mut Value) -> Vec<&mut Map<String, Value>> {

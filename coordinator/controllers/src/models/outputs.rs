@@ -256,7 +256,7 @@ pub(super) fn artifact(
 ) -> Result<Place, ModelError> {
     let (_, _, Artifact { uri, .. }) = find_artifact(scope, run, task, output)?;
     if in_bucket(&uri) {
-        let secret = scope.object("secrets", STORAGE_SECRET).map(|_| STORAGE_SECRET.to_owned());
+        let secret = scope.object("secrets", STORAGE_SECRET)?.map(|_| STORAGE_SECRET.to_owned());
         return Ok(remote(uri.replacen("minio://", "s3://", 1), secret, BTreeMap::new()).into());
     }
     Ok(at_path(scope, uri.strip_prefix("file://").unwrap_or(&uri)))

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::controller::{Outcome, View};
 use crate::question::{Answer, Question};
+use crate::stored_manifest::find_manifest;
 
 /// The time between two checks, unless the timeout is shorter.
 const CHECK_INTERVAL: Millis = Millis(60_000);
@@ -116,23 +117,24 @@ pub(super) fn check(
     timeout.filter(|timeout| view.now.since(latest) >= *timeout)
 }
 
-/// Returns the shortest timeout of the notebook, its namespace and its queues.
+/// Returns the shortest timeout of the notebook, its namespace and its queues. There is none while
+/// one of them is unreadable.
 fn timeout(view: &View<'_>, job: &Job) -> Option<Millis> {
     let find = |resource: &str, namespace: &str, name: &str| {
         let key =
             ObjectKey { resource: resource.into(), namespace: namespace.into(), name: name.into() };
-        serde_json::from_str::<Value>(&view.state.tables().objects.get(&key)?.json).ok()
+        find_manifest(view.state, &key).ok()
     };
     let namespace = &view.key.namespace;
     let queue = job.gang.scheduling.queue.as_deref().unwrap_or("default");
-    let local_queue = find("localqueues.kueue.x-k8s.io", namespace, queue);
+    let local_queue = find("localqueues.kueue.x-k8s.io", namespace, queue)?;
     // A job may also name the ClusterQueue.
     let cluster_queue =
         local_queue.as_ref().and_then(|local| local["spec"]["clusterQueue"].as_str());
-    let cluster_queue = find("clusterqueues.kueue.x-k8s.io", "", cluster_queue.unwrap_or(queue));
+    let cluster_queue = find("clusterqueues.kueue.x-k8s.io", "", cluster_queue.unwrap_or(queue))?;
     let objects = [
-        find(NOTEBOOKS, namespace, &view.key.name),
-        find("namespaces", "", namespace),
+        find(NOTEBOOKS, namespace, &view.key.name)?,
+        find("namespaces", "", namespace)?,
         local_queue,
         cluster_queue,
     ];

@@ -9,6 +9,8 @@ use crate::admission::AdmissionError;
 pub(super) enum StepError {
     #[error(transparent)]
     Admission(#[from] AdmissionError),
+    #[error(transparent)]
+    Unreadable(#[from] muster_model::UnreadableManifest),
     #[error("its claim {name} no longer exists; start a new run")]
     MissingClaim { name: String },
     #[error(

@@ -31,7 +31,7 @@ const MAX_JOB_NAME_LEN: usize = 52;
 const MAX_ARGUMENT_BYTES: usize = 128 << 10;
 
 /// Reads a run without building the values of its pipeline, which may be large.
-#[derive(Default, serde::Deserialize)]
+#[derive(serde::Deserialize)]
 struct OnlyMetadata {
     metadata: Value,
 }
@@ -63,7 +63,7 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
     }
 
     ranks::distribute(&mut manifest, step)?;
-    let OnlyMetadata { metadata } = serde_json::from_str(&view.object.json).unwrap_or_default();
+    let OnlyMetadata { metadata } = view.object.manifest(view.key)?;
     muster_kinds::inherit_scheduling(&json!({"metadata": metadata}), &mut manifest);
     let mut admitted = admit_job(view, &manifest)?;
     let warnings = std::mem::take(&mut admitted.warnings);

@@ -1,11 +1,13 @@
 //! The settings with which a namespace reaches its bucket.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use muster_model::{ObjectKey, Reason, UserName};
+use muster_kinds::UnreadableStatus;
+use muster_model::{ObjectKey, UserName};
 use muster_state::State;
-use serde_json::Value;
 
 use super::Runs;
+use crate::ModelError;
+use crate::stored_manifest::find_manifest;
 
 impl Runs {
     /// Returns a look-up in the Secret that holds a namespace's bucket endpoint and credentials.
@@ -15,13 +17,11 @@ impl Runs {
     pub fn storage_settings(
         state: &State,
         namespace: &str,
-    ) -> Result<impl Fn(&str) -> Option<String> + use<>, Reason> {
+    ) -> Result<impl Fn(&str) -> Option<String> + use<>, ModelError> {
         let key = Self::storage_key(namespace);
-        state.check_readable(&key)?;
-
-        let secret = state.tables().objects.get(&key);
-        let secret: Value =
-            secret.and_then(|secret| serde_json::from_str(&secret.json).ok()).unwrap_or_default();
+        state.check_readable(&key).map_err(ModelError::Secret)?;
+        let secret =
+            find_manifest(state, &key).map_err(UnreadableStatus::from)?.unwrap_or_default();
         Ok(move |name: &str| {
             String::from_utf8(BASE64_STANDARD.decode(secret["data"][name].as_str()?).ok()?).ok()
         })

@@ -8,6 +8,7 @@ use muster_kinds::experiments::{EXPERIMENTS, TRIALS};
 use muster_kinds::notebooks::{DEFAULT_IMAGE, NOTEBOOKS};
 use muster_kinds::pipelines::{RECURRING, RUNS};
 use muster_kinds::serving::{GRAPHS, SERVICES};
+use muster_model::annotations::{FOLDER, MOUNTS};
 use muster_model::{ObjectKey, Severity, Uid};
 use muster_state::{Body, PutObject, Reconcile, Step};
 use serde_json::{Value, json};
@@ -137,21 +138,35 @@ fn the_progress_of_a_run_with_an_unreadable_status_is_an_error() {
     assert!(error.contains("cannot be read: unknown variant `PAUSED`"), "{error}");
 }
 
-#[test]
-fn a_service_with_an_unreadable_manifest_may_use_any_model() {
+/// Returns a member with an object whose manifest ends too early.
+fn with_torn(resource: &str, json: String) -> Member {
     let mut member = Member::new(Vec::new());
     member.upgrade();
     let put = PutObject {
-        key: key(SERVICES, "default", "torn"),
+        key: key(resource, "default", "torn"),
         based_on: None,
         uid: Uid("torn".into()),
-        json: r#"{"spec": {"predictor": {"model": {"storageUri": "model://iris/1"#.into(),
+        json,
         held: false,
         quota: None,
         owner: None,
     };
     member.command(Body::PutObject(put)).into_result().unwrap();
+    member
+}
 
+#[test]
+fn an_unreadable_experiment_keeps_its_folder_and_may_use_any_data_set() {
+    let folder = format!("sha256:{}", "a".repeat(64));
+    let member = with_torn(EXPERIMENTS, format!(r#"{{"{FOLDER}":"{folder}","{MOUNTS}":"#));
+    assert_eq!(Experiments::folders(&member.state).collect::<Vec<_>>(), [folder]);
+    assert!(muster_controllers::data_sets::uses(&member.state, "default").is_err());
+}
+
+#[test]
+fn a_service_with_an_unreadable_manifest_may_use_any_model() {
+    let json = r#"{"spec": {"predictor": {"model": {"storageUri": "model://iris/1"#;
+    let member = with_torn(SERVICES, json.into());
     let uses = model_uses(&member.state, "default");
     assert!(matches!(uses, Err(UnreadableService::Manifest { .. })), "{uses:?}");
 }

@@ -219,6 +219,7 @@ fn refusal_of(
             let message = format!("{first} defines the same object; give one of them another name");
             (ErrorCode::INVALID_MANIFEST, message)
         }
+        Refusal::Unreadable(message) => (ErrorCode::UNREADABLE_MANIFEST, message.clone()),
         Refusal::OverLimit(message) => (ErrorCode::QUOTA_EXCEEDED, message.clone()),
         other => match write.and_then(|write| reason(write, other)) {
             Some(reason) => (reason.code(), reason.to_string()),

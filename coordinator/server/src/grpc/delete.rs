@@ -147,6 +147,7 @@ fn error_status(deletion: &Deletion, error: WriteError) -> Status {
         Some(Refusal::NotFound | Refusal::UidMismatch { .. }) => {
             with_code(Code::NotFound, ErrorCode::NOT_FOUND, format!("{object} not found"))
         }
+        Some(Refusal::Unreadable(message)) => super::objects::unreadable(&message),
         Some(other) => with_code(
             Code::FailedPrecondition,
             ErrorCode::IMMUTABLE_FIELD,

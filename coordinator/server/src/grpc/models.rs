@@ -152,7 +152,9 @@ impl Call<'_> {
         let namespace = self.namespace.as_str();
         match self.catalog {
             Catalog::Models => model_uses(state, namespace).map_err(refused),
-            Catalog::DataSets => Ok(muster_controllers::data_sets::uses(state, namespace)),
+            Catalog::DataSets => {
+                muster_controllers::data_sets::uses(state, namespace).map_err(refused)
+            }
         }
     }
 

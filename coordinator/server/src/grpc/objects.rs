@@ -9,6 +9,7 @@ use muster_apiserver::{
     jobs_behind_name, node_object, node_ref, object_at, object_event, object_key, objects_of,
     pod_name, pod_ranks, replica_pod, status_of, stored_object, waiting_event, with_code,
 };
+use muster_controllers::find_manifest;
 use muster_driver::DriverError;
 use muster_kinds::experiments::{EXPERIMENTS, TRIALS};
 use muster_kinds::{Resource, Source};
@@ -148,6 +149,11 @@ fn last_values(state: &State, id: JobId) -> Vec<wire::LastValue> {
     values
 }
 
+/// Returns the status of a call that needs a stored manifest that does not parse.
+pub(super) fn unreadable(error: &impl ToString) -> Status {
+    with_code(Code::Internal, ErrorCode::UNREADABLE_MANIFEST, error.to_string())
+}
+
 /// Returns whether one of the object's owners has the name `job`.
 fn is_owned(object: &Value, job: &str) -> bool {
     let owners = object["metadata"]["ownerReferences"].as_array();
@@ -263,12 +269,14 @@ impl ApiContext {
         };
 
         let read = move |state: &State| {
-            let checked = stored.as_ref().map_or(Ok(()), |key| state.check_readable(key));
-            checked.map(|()| find(state))
+            if let Some(key) = &stored {
+                let rejected = |reason| status_of(&DriverError::Rejected(reason));
+                state.check_readable(key).map_err(rejected)?;
+                find_manifest(state, key).map_err(|error| unreadable(&error))?;
+            }
+            find(state).ok_or(not_found)
         };
-        let found = self.render(read).await?;
-        let unreadable = |reason| muster_apiserver::status_of(&DriverError::Rejected(reason));
-        found.map_err(unreadable)?.ok_or(not_found)
+        self.render(read).await?
     }
 
     /// Returns the objects that match a request.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_apimachinery::LabelSelector;
 use muster_apiserver::{job_ref, jobs_behind_name, object_key};
-use muster_controllers::ended_at;
+use muster_controllers::{ended_at, job_manifest, outline_error};
 use muster_driver::Clock;
 use muster_kinds::Resource;
 use muster_model::{JobId, JobKey, JobPhase, Namespace, RunNumber, Timestamp};
@@ -71,10 +71,7 @@ impl<'r> Selection<'r> {
         let mut ids = Vec::new();
         let mut ended = Vec::new();
         for ((id, job), (_, status)) in tables.jobs.iter().zip(tables.statuses.iter()) {
-            let has_labels = || {
-                let manifest: Value = serde_json::from_str(&job.manifest).unwrap_or_default();
-                self.labels.matches(&manifest)
-            };
+            let has_labels = || job_manifest(job).is_ok_and(|it| self.labels.matches(&it));
             if matches(*id, &job.key, status.phase, status.completed)
                 && (self.request.selector.is_empty() || has_labels())
             {
@@ -140,7 +137,9 @@ impl<'r> Selection<'r> {
         let summary = item.summary.as_ref().filter(|summary| summary.completed_ms > 0);
         let ended = summary.map(|summary| Timestamp(summary.completed_ms));
         let ended = ended.or_else(|| ended_at(state, &key, stored?));
-        self.labels.matches(&object)
+        // The labels of an unreadable object are unknown.
+        (outline_error(&object).is_none() || selector.is_empty())
+            && self.labels.matches(&object)
             && (alias.is_empty()
                 || text("uid") == alias
                 || object["spec"]["displayName"] == **alias)
