@@ -33,6 +33,7 @@ mod newest;
 mod notebook;
 mod probing;
 mod service;
+mod shutdown;
 mod software;
 mod standby;
 mod start;
@@ -47,7 +48,7 @@ use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use muster_model::{ExitStatus, GenerationContext, JobDeadline, Millis, Recovery};
+use muster_model::{ExitStatus, GenerationContext, JobDeadline, Recovery};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::Signal;
@@ -83,6 +84,7 @@ use curves::EventFiles;
 use early_signal::EarlySignal;
 use gpu_probe::GpuProbe;
 use probing::Probing;
+use shutdown::{Action, Event, Shutdown};
 use standby::Forecaster;
 
 /// How often SIGKILL is repeated while processes are left.
@@ -128,12 +130,6 @@ pub(super) struct Supervisor {
     /// The last rank behind a launcher whose failure was noticed.
     failed_rank: Option<processes::Process>,
     stuck_ranks: Option<stuck_ranks::StuckRanks>,
-    /// When to send the SIGTERM that was deferred for a checkpoint.
-    terminate_at: Option<Instant>,
-    /// See [`muster_model::TrainingOrder::signal_lead`].
-    signal_lead: Option<Millis>,
-    /// Until when a preempted program may handle its signal before it gets SIGTERM.
-    handles_signal_until: Option<Instant>,
     metrics: Option<Collector>,
     /// The address to which the program pushes metrics, if it does.
     metrics_address: Option<Ipv4Addr>,
@@ -165,8 +161,7 @@ pub(super) struct Supervisor {
     phase: Phase,
     /// The replica's exit status, once it is certain.
     exit_status: Option<ExitStatus>,
-    /// Whether a stop order arrived before the exit status was determined.
-    stop_requested: bool,
+    shutdown: Shutdown,
     /// Whether the shim itself has received SIGTERM.
     is_terminating: bool,
     /// The signal to send ahead of the job's time limit.
@@ -177,12 +172,8 @@ pub(super) struct Supervisor {
     forecaster: Option<Forecaster>,
     /// Set if the replica is or was a standby.
     interpreters: Option<Interpreters>,
-    /// When all remaining processes get SIGKILL.
-    deadline: Option<Instant>,
     /// A start order that arrived before the replica was ready.
     early_start: Option<GenerationContext>,
-    /// Whether the shim sent SIGKILL because the grace period was over.
-    killed: bool,
     /// How many processes of a notebook were reported as killed for lack of memory.
     reported_oom_kills: u64,
     /// Set until the warning about it has been sent.
@@ -213,9 +204,6 @@ impl Supervisor {
             is_after_failure: false,
             failed_rank: None,
             stuck_ranks: None,
-            terminate_at: None,
-            signal_lead: None,
-            handles_signal_until: None,
             watch: if parts.launch.is_standby { None } else { Watch::new(&parts.launch.spec) },
             directory: parts.directory,
             launch: parts.launch,
@@ -249,15 +237,13 @@ impl Supervisor {
             store_verifier: None,
             phase: Phase::Preparing { started: 0 },
             exit_status: None,
-            stop_requested: false,
+            shutdown: Shutdown::default(),
             is_terminating: false,
             early_signal: None,
             job_deadline: None,
             forecaster: None,
             interpreters: None,
-            deadline: None,
             early_start: None,
-            killed: false,
             reported_oom_kills: 0,
             substitute_directory: None,
         }
@@ -327,7 +313,7 @@ impl Supervisor {
 
         let execs = self.execs.deadline();
         let next = [
-            self.deadline,
+            self.shutdown.kill_at(),
             self.early_signal.as_ref().map(|signal| signal.at),
             self.children.deadline(),
             self.forecaster.as_ref().map(|forecaster| forecaster.next_inspection),
@@ -340,7 +326,7 @@ impl Supervisor {
             self.curves_deadline(),
             self.health_deadline(),
             self.stuck_ranks.as_ref().map(|ranks| ranks.next_check),
-            self.termination_due(),
+            self.shutdown.terminate_at(self.is_checkpoint_busy()),
             self.metrics
                 .as_ref()
                 .and_then(|collector| collector.deadline(self.phase == Phase::Running)),
@@ -400,11 +386,7 @@ impl Supervisor {
                 ));
                 self.stop(grace);
             }
-            LeaseAction::Kill => {
-                self.stop(Millis(0));
-                self.killed = true;
-                self.kill();
-            }
+            LeaseAction::Kill => self.stop_by_force(),
         }
         Ok(())
     }
@@ -413,16 +395,14 @@ impl Supervisor {
     /// because it may be started elsewhere within seconds.
     fn check_isolation(&mut self) {
         if self.watch.as_mut().is_some_and(Watch::is_isolated) {
-            if !self.killed {
+            if !self.shutdown.is_forced() {
                 self.control.notice(format!(
                     "{} is killed: its node reaches neither the coordinator nor the next node of \
                      its gang",
                     self.launch.spec.name
                 ));
             }
-            self.stop(Millis(0));
-            self.killed = true;
-            self.kill();
+            self.stop_by_force();
         }
     }
 
@@ -438,8 +418,7 @@ impl Supervisor {
     fn check_deadlines(&mut self) {
         self.children.poll();
         let now = Instant::now();
-        if self.deadline.is_some_and(|deadline| now >= deadline) {
-            self.killed = true;
+        if self.shutdown.handle(Event::Tick, now) == Some(Action::Kill) {
             self.kill();
         }
 
@@ -524,10 +503,7 @@ impl Supervisor {
                     self.follow_job_deadline(deadline);
                 }
                 self.is_after_failure = order.is_after_failure;
-                self.signal_lead = order.signal_lead;
-                if self.signal_lead.is_none() {
-                    self.handles_signal_until = None;
-                }
+                self.shutdown.handle(Event::SignalLead(order.signal_lead), Instant::now());
                 self.training.trainers.apply_order(*order);
             }
             Order::Lease(until) => {

@@ -23,7 +23,7 @@ impl Supervisor {
 
     /// Returns the replica's exit status, given that of the main container's command.
     pub(super) fn blame_rank(&mut self, status: ExitStatus) -> ExitStatus {
-        if self.stop_requested || self.killed {
+        if self.shutdown.is_requested() || self.shutdown.is_forced() {
             return status;
         }
 

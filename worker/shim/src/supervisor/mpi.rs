@@ -48,7 +48,7 @@ impl Supervisor {
     pub(super) fn check_daemons(&mut self, status: ExitStatus) -> ExitStatus {
         let lost_daemons = self.mpi_host.lost_daemons.as_ref();
         if !status.is_success()
-            || self.stop_requested
+            || self.shutdown.is_requested()
             || !lost_daemons.is_some_and(LostDaemons::any)
         {
             return status;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use muster_model::{EnvTemplate, ExitStatus, GenerationContext, Millis};
 
+use super::shutdown::{Event, Replica};
 use super::{Phase, Supervisor};
 use crate::failure::Failure;
 use crate::log_file::LogFile;
@@ -80,9 +81,9 @@ impl Supervisor {
         if is_abandoned && matches!(self.phase, Phase::Preparing { .. }) {
             self.dismiss_interpreters();
             self.exit_status = Some(ExitStatus::NeverStarted);
-            self.stop_requested = true;
+            // Dismissed interpreters exit by themselves, so no SIGTERM is sent.
+            self.shutdown.handle(Event::Stop(DISMISSAL_GRACE, Replica::Idle), Instant::now());
             self.phase = Phase::Stopping;
-            self.kill_after(DISMISSAL_GRACE);
             self.reap();
         }
     }
@@ -222,7 +223,7 @@ impl Supervisor {
     pub(super) fn excuse_warm_start(&self, status: ExitStatus) -> ExitStatus {
         let last_use = self.interpreters.as_ref().and_then(Interpreters::last_use);
         let is_early = last_use.is_some_and(|at| at.elapsed() < EARLY_FAILURE_WINDOW);
-        if is_early && !self.stop_requested && matches!(status, ExitStatus::Code(1..128)) {
+        if is_early && !self.shutdown.is_requested() && matches!(status, ExitStatus::Code(1..128)) {
             let reason =
                 format!("it ended with {status} right after a warm start; the next is cold");
             return Failure::transient(reason).into();

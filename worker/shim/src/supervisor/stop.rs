@@ -1,12 +1,13 @@
 //! Terminates the replica, from the first process exit to the exit status on disk.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use muster_model::{Exit, ExitStatus, Millis};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Signal, kill_process_group};
 
+use super::shutdown::{Action, Event, Replica};
 use super::{Phase, Supervisor};
 use crate::children::{ChildKind, ExitedChild};
 use crate::failure::Failure;
@@ -45,7 +46,7 @@ impl Supervisor {
                     self.terminate(|role| role == ChildKind::Main, grace);
                 }
             }
-            ChildKind::Collector if !ended.status.is_success() && !self.stop_requested => {
+            ChildKind::Collector if !ended.status.is_success() && !self.shutdown.is_requested() => {
                 let name = &self.container(ended.container).spec.name;
                 let text = format!("the collector {name} has ended: {}", ended.status);
                 self.control.notice(text);
@@ -111,7 +112,7 @@ impl Supervisor {
     /// rest of the grace period.
     pub(super) fn terminate_orphans(&mut self) {
         self.dismiss_interpreters();
-        if self.stop_requested && self.deadline.is_some() {
+        if self.shutdown.is_requested() && self.shutdown.kill_at().is_some() {
             self.phase = Phase::Stopping;
             self.children.terminate_orphans();
         } else {
@@ -121,25 +122,28 @@ impl Supervisor {
 
     /// Sends SIGTERM to some processes, and SIGKILL to everything after the grace period.
     pub(super) fn terminate(&mut self, wanted: impl Fn(ChildKind) -> bool, grace: Millis) {
+        if let Some(Action::Terminate { is_first }) =
+            self.shutdown.handle(Event::Terminate(grace), Instant::now())
+        {
+            self.send_sigterm(wanted, is_first);
+        }
+    }
+
+    fn send_sigterm(&mut self, wanted: impl Fn(ChildKind) -> bool, is_first: bool) {
         let has_failed = self.exit_status.as_ref().is_some_and(|status| !status.is_success());
-        let is_after_failure = self.is_after_failure || (has_failed && !self.stop_requested);
-        if is_after_failure && self.deadline.is_none() && wanted(ChildKind::Main) {
+        let is_after_failure =
+            self.is_after_failure || (has_failed && !self.shutdown.is_requested());
+        if is_after_failure && is_first && wanted(ChildKind::Main) {
             self.suspect_ranks(|_| true);
         }
         self.phase = Phase::Stopping;
         self.children.terminate(wanted);
-        self.kill_after(grace);
-    }
-
-    pub(super) fn kill_after(&mut self, grace: Millis) {
-        let at = Instant::now() + Duration::from_millis(grace.0);
-        self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
     }
 
     /// Returns the exit status of a process, using its control group to distinguish an OOM kill
     /// from other SIGKILLs.
     pub(super) fn classify_exit(&mut self, container: usize, status: ExitStatus) -> ExitStatus {
-        if status.is_success() || self.killed {
+        if status.is_success() || self.shutdown.is_forced() {
             return status;
         }
         let kills = self.launch.groups.oom_kills(container);
@@ -160,30 +164,55 @@ impl Supervisor {
         }
     }
 
-    /// Sends SIGTERM, and SIGKILL after the grace period. Without a grace period there is only
-    /// SIGKILL, because a handler that begins to save would destroy its last checkpoint.
+    /// Sends SIGTERM, and SIGKILL after the grace period.
     pub(super) fn stop(&mut self, grace: Millis) {
-        self.dismiss_interpreters();
-        let has_started = matches!(self.phase, Phase::Running | Phase::Stopping);
-        match self.phase {
-            Phase::Killing { .. } | Phase::Exited => return,
-            Phase::Preparing { .. } | Phase::Ready => {
-                self.exit_status = Some(ExitStatus::NeverStarted);
-                self.stop_requested = true;
-            }
-            Phase::Running => self.stop_requested = true,
-            // The others get SIGTERM, too, and the grace period may become shorter.
-            Phase::Stopping => self.stop_requested |= self.exit_status.is_none(),
-        }
+        self.handle_stop(Event::Stop(grace, self.replica()));
+    }
 
-        if grace == Millis(0) {
-            self.terminate_at = None;
-            self.killed = true;
-            return self.kill();
+    /// Like [`Self::stop`], but lets the program save first.
+    pub(super) fn save_and_stop(&mut self, grace: Millis) {
+        if grace != Millis(0) {
+            self.training.trainers.stop();
         }
-        self.terminate(|_| true, grace);
-        if !has_started && self.all_started_exited() {
-            self.kill();
+        self.handle_stop(Event::Order(grace, self.replica()));
+    }
+
+    pub(super) fn stop_by_force(&mut self) {
+        self.stop(Millis(0));
+        self.shutdown.handle(Event::Kill { is_forced: true }, Instant::now());
+    }
+
+    fn replica(&self) -> Replica {
+        match self.phase {
+            Phase::Running if self.training.trainers.is_save_requested() => Replica::Saving,
+            Phase::Running => Replica::Running,
+            _ if self.exit_status.is_some() => Replica::Ended,
+            _ => Replica::Idle,
+        }
+    }
+
+    fn handle_stop(&mut self, event: Event) {
+        let is_unstarted = matches!(self.phase, Phase::Preparing { .. } | Phase::Ready);
+        if is_unstarted {
+            self.exit_status = Some(ExitStatus::NeverStarted);
+        }
+        match self.shutdown.handle(event, Instant::now()) {
+            Some(Action::AwaitCheckpoint) => self.phase = Phase::Stopping,
+            Some(Action::SendPreemptionSignal) => {
+                self.send_preemption_signal();
+                self.phase = Phase::Stopping;
+            }
+            Some(Action::Terminate { is_first }) => {
+                self.dismiss_interpreters();
+                self.send_sigterm(|_| true, is_first);
+                if is_unstarted && self.all_started_exited() {
+                    self.kill();
+                }
+            }
+            Some(Action::Kill) | None => {
+                self.dismiss_interpreters();
+                self.kill();
+            }
         }
     }
 
@@ -194,11 +223,11 @@ impl Supervisor {
 
     /// Sends SIGKILL to everything until nothing is left. The exit status stays what it is.
     pub(super) fn kill(&mut self) {
-        self.deadline = None;
         if matches!(self.phase, Phase::Killing { .. } | Phase::Exited) {
             return;
         }
         let now = Instant::now();
+        self.shutdown.handle(Event::Kill { is_forced: false }, now);
         self.phase = Phase::Killing { since: now, next_kill: now };
         self.reap();
     }
@@ -234,7 +263,7 @@ impl Supervisor {
         // Only a main process that hangs in the kernel has no status.
         let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
         let status = self.excuse_warm_start(status);
-        let has_failed = !status.is_success() && !self.stop_requested;
+        let has_failed = !status.is_success() && !self.shutdown.is_requested();
         if let Some(directory) = self.substitute_directory.take()
             && (has_failed || directory.may_have_files())
         {
@@ -244,7 +273,7 @@ impl Supervisor {
         let exception = self.output.exception.take();
         let message = termination_log::read(&self.launch, &self.directory, &self.namespaces)
             .or_else(|| {
-                if self.stop_requested {
+                if self.shutdown.is_requested() {
                     return None;
                 }
                 self.output.last_output.as_mut()?.last_lines()
@@ -252,7 +281,7 @@ impl Supervisor {
             .or(if has_failed { exception } else { None })
             .or_else(|| self.metrics.as_ref()?.metrics.telling_line(has_failed));
 
-        let exit = Exit { status, after_stop: self.stop_requested, message };
+        let exit = Exit { status, after_stop: self.shutdown.is_requested(), message };
         // This completes the log, which readers use as soon as the exit is reported.
         self.deletions = None;
         let software = self.finish_software().map(Box::new);
