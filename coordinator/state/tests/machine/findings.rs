@@ -315,6 +315,7 @@ fn hang_after_warns_once_where_it_cannot_work() {
 fn auto_resume_warns_once_unless_a_process_has_joined() {
     for (joins, health) in [(false, Some(Fine)), (false, None), (true, Some(Fine))] {
         let mut leader = Leader::annotated("0.6.0", &Shape::ddp(1), Some((AUTO_RESUME, "true")));
+        crate::own_checkpoints::set_agent_versions(&mut leader.world, &["0.6.0"]);
         if joins {
             let Sender { node, id, fence } = leader.sender(1);
             leader.world.report(node, id, fence, Reported::Training(Box::default()));

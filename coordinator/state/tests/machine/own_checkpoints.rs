@@ -109,10 +109,7 @@ fn restart_arguments_apply_after_a_kill_a_suspension_and_a_drain() {
     }
 }
 
-/// Returns the tasks of a gang on nodes with agents of these versions, at its first two starts.
-fn merge_tasks(versions: [&str; 2]) -> [Vec<Option<MergeTask>>; 2] {
-    let mut world = World::with_nodes(&[1, 1]);
-    announce(&mut world, "0.4.0").unwrap();
+pub(crate) fn set_agent_versions(world: &mut World, versions: &[&str]) {
     let nodes: Vec<_> = world.state.tables().nodes.iter().map(|(_, node)| node.clone()).collect();
     for (node, version) in nodes.into_iter().zip(versions) {
         let registration = RegisterNode {
@@ -120,7 +117,7 @@ fn merge_tasks(versions: [&str; 2]) -> [Vec<Option<MergeTask>>; 2] {
             address: node.address,
             capacity: node.capacity,
             labels: node.labels,
-            version: version.into(),
+            version: (*version).into(),
             agent: node.agent,
             cut_off: node.cut_off,
             peer_address: node.peer_address,
@@ -129,6 +126,13 @@ fn merge_tasks(versions: [&str; 2]) -> [Vec<Option<MergeTask>>; 2] {
         };
         world.command(Body::RegisterNode(registration)).into_result().unwrap();
     }
+}
+
+/// Returns the tasks of a gang on nodes with agents of these versions, at its first two starts.
+fn merge_tasks(versions: [&str; 2]) -> [Vec<Option<MergeTask>>; 2] {
+    let mut world = World::with_nodes(&[1, 1]);
+    announce(&mut world, "0.4.0").unwrap();
+    set_agent_versions(&mut world, &versions);
 
     let Body::Apply(mut manifests) = world.create("train", &Shape::ddp(1)) else { unreachable!() };
     let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
@@ -271,8 +275,8 @@ fn only_a_step_beyond_the_earlier_ones_is_progress() {
 #[test]
 fn auto_resume_on_an_old_agent_only_warns() {
     for (version, is_supported) in [("0.5.0", false), ("0.6.0", true)] {
-        let mut world = World::with_scheduler(&[64], version);
-        announce(&mut world, "0.6.0").unwrap();
+        let mut world = World::with_scheduler(&[64], "0.6.0");
+        set_agent_versions(&mut world, &[version]);
         let Body::Apply(mut manifests) = world.create("train", &Shape::ddp(1)) else { panic!() };
         let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
         create.gang.roles[1].pod.annotations.insert(AUTO_RESUME.into(), "true".into());
