@@ -615,7 +615,7 @@ fn a_search_from_the_command_line_ends_if_its_first_trials_never_report_the_obje
     let silent: Program = |_| (None, 0);
     let diverging: Program = |_| (Some("nan".into()), 0);
     let failing: Program = |_| (None, 1);
-    let of_command = json!({"muster.dev/run": "train"});
+    let of_command = json!({"muster.dev/origin": muster_model::JobOrigin::COMMAND_LINE});
     let training = Some(("error", 2));
     for (annotations, program, curve, trials) in [
         (&of_command, silent, training, 3),
@@ -628,7 +628,8 @@ fn a_search_from_the_command_line_ends_if_its_first_trials_never_report_the_obje
         (&json!({}), silent, training, 12),
     ] {
         let mut manifest = experiment();
-        manifest["metadata"]["annotations"] = annotations.clone();
+        let template = &mut manifest["spec"]["trialTemplate"]["trialSpec"]["spec"]["template"];
+        template["metadata"]["annotations"] = annotations.clone();
         manifest["spec"]["maxFailedTrialCount"] = Value::Null;
         let mut world = World::new(&manifest);
         world.member.upgrade();
