@@ -115,3 +115,25 @@ fn a_cleared_suspend_is_reported_and_an_annotation_keeps_it() {
     run(&cluster, "resume kept");
     cluster.wait_for_phase("kept", "Succeeded");
 }
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_pattern_selects_the_newest_checkpoint_of_the_job_itself_on_another_node() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    cluster.shell("mkdir -p out/c-5000; echo earlier >out/c-5000/state").ok();
+    let script = "[ $# = 0 ] || exec echo \"got $* with $MUSTER_AUTO_RESUME\"; \
+                  for n in 900 1000; do mkdir out/c-$n; echo $n >out/c-$n/state; done; \
+                  echo saved on $MUSTER_NODE; exec sleep 600";
+    cluster.write("train.sh", script);
+    let arguments = "--restart-args=--from={newest:out/c-*} --best {newest:*.pt} --again";
+    let options = ["run", "-d", "--auto-resume", "--image", "busybox", arguments];
+    cluster.muster(&[&options[..], &["--", "sh", "train.sh"]].concat()).ok();
+    let logs = cluster.wait_for_logs("train", "saved on node-", 1);
+    let node = logs.split("saved on ").nth(1).unwrap().split_whitespace().next().unwrap();
+
+    cluster.admin(&["nodes", "drain", node]).ok();
+    cluster.wait_for_logs("train", "got --from=out/c-1000 --again with 1", 1);
+    cluster.wait_for_phase("train", "Succeeded");
+    let description = run(&cluster, "describe train").stdout;
+    assert!(description.contains("NotAutoResumed"), "{description}");
+}
