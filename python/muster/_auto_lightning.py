@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import functools
 import inspect
+import os
 import sys
 from contextlib import ExitStack
 from dataclasses import asdict
+from pathlib import Path
 from typing import Any
 
 import torch
 
 from . import _auto_resume, _fingerprint, _lightning_loops
-from ._auto_resume import Facts, Training, portable, replaced
+from ._auto_resume import Facts, Training, portable
 from ._best_model import distribute
 from ._callbacks import Progress, capture_random_state, exit_if_stopping, restore_random_state
 from ._gradient_order import GradientOrder
 from ._lightning_files import OwnCheckpoints
 from ._lightning_loops import MODEL_FILE
+from ._patches import replaced
 
 _OLDEST_VERSION = (2, 2)
 
@@ -40,7 +43,7 @@ def attach(module: Any) -> None:
 def _may_attach(trainer: Any, package: Any) -> bool:
     needs = {
         trainer._checkpoint_connector: "_restore_modules_and_callbacks restore_callbacks",
-        trainer.fit_loop: "_combined_loader _data_fetcher _data_source on_advance_end on_run_end",
+        trainer.fit_loop: "_can_stop_early _combined_loader _data_fetcher _data_source on_run_end",
         trainer.fit_loop.epoch_loop: "_is_training_done batch_progress on_advance_end",
     }
     if trainer.fast_dev_run or not _auto_resume.may_attach():
@@ -89,11 +92,12 @@ class _Fit:
 
         kind = type("AutoResume", (_AutoResume, self._package.Callback), {})
         local = [it for it in self._model_checkpoints() if "://" not in str(it.dirpath)]
-        callback = kind(trainer, training, local, self._stack)
+        callback = kind(trainer, self._package, training, local, self._stack)
         if not training.resume:
             self._load(*arguments, **options)
             return
 
+        callback.own_path = arguments[0] if arguments else None
         # The file is the job's own, and may hold any of the script's objects.
         has_option = "weights_only" in inspect.signature(self._load).parameters
         with callback.restoring(set(self._given_folders)):
@@ -101,7 +105,12 @@ class _Fit:
 
     def _facts(self) -> Facts:
         trainer, model = self._trainer, self._trainer.lightning_module
-        settings = [model.hparams, getattr(trainer.datamodule, "hparams", None)]
+        settings = [
+            model.hparams,
+            getattr(trainer.datamodule, "hparams", None),
+            os.environ.get("PL_GLOBAL_SEED"),
+            [getattr(logger, "_name", None) for logger in trainer.loggers],
+        ]
         return Facts(
             model=_fingerprint.of_model(model),
             data=_fingerprint.of_value(_data_of(trainer.fit_loop._data_source.instance)),
@@ -121,8 +130,13 @@ def _data_of(source: Any) -> Any:
 class _AutoResume:
     """Saves beside the script's own checkpoints. Closing `stack` detaches it."""
 
-    def __init__(self, trainer: Any, training: Training, own: list[Any], stack: ExitStack) -> None:
-        self._trainer, self._training = trainer, training
+    def __init__(
+        self, trainer: Any, package: Any, training: Training, own: list[Any], stack: ExitStack
+    ) -> None:
+        self.own_path: Any = None
+        """The checkpoint that the script has named."""
+        self._trainer, self._package, self._training = trainer, package, training
+        self._stack = stack
         resume = training.resume
         self._saved = training.load_rank_state() if resume else {}
         self._progress = Progress(**self._saved["progress"]) if resume else Progress()
@@ -132,12 +146,23 @@ class _AutoResume:
         self._loader_states: list[Any] = []
         journal = training.folder / "own-checkpoints.jsonl"
         self._own = [OwnCheckpoints(callback, journal, self._step, stack) for callback in own]
+        for checkpoints in self._own:
+            # Unlike a checkpoint, the journal does not move to another node.
+            checkpoints.superseded.update(self._saved.get("superseded", []))
 
         trainer.callbacks.append(self)
-        stack.callback(lambda: trainer.callbacks.remove(self))
-        stack.callback(_lightning_loops.detach, trainer)
+        stack.callback(self._detach)
         loop = trainer.fit_loop
         stack.enter_context(replaced(loop, run=functools.partial(self._run, loop.run)))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """A copy of the Trainer gets a callback that does nothing."""
+        return self._package.Callback, ()
+
+    def _detach(self) -> None:
+        trainer = self._trainer
+        trainer.callbacks[:] = [callback for callback in trainer.callbacks if callback is not self]
+        _lightning_loops.detach(trainer)
 
     def restoring(self, given_folders: set[str]) -> Any:
         """Returns the context in which Lightning loads the checkpoint."""
@@ -166,7 +191,10 @@ class _AutoResume:
     def _run(self, run: Any) -> None:
         trainer, loop = self._trainer, self._trainer.fit_loop
         if self._training.resume:
-            trainer.should_stop = self._progress.has_stopped_early
+            if self.own_path:
+                # `ModelCheckpoint` never deletes the file with this path.
+                trainer._checkpoint_connector._ckpt_path = self.own_path
+            trainer.should_stop |= trainer.strategy.broadcast(self._progress.has_stopped_early)
             metrics = {name: torch.tensor(it) for name, it in self._saved["metrics"].items()}
             trainer.callback_metrics.update(metrics)
         else:
@@ -190,18 +218,16 @@ class _AutoResume:
         self._order = GradientOrder(trainer.strategy.model, self._training.resume)
         if self._training.resume:
             _lightning_loops.restore_position(trainer, self._progress, self._loader_states)
+            last_hook = trainer.strategy.on_train_start
+
+            def restore_after_hooks() -> None:
+                last_hook()
+                restore_random_state(self._saved["random"])
+
             # The other hooks of this event ran only once in the undisturbed training.
-            self._after_hooks(trainer.strategy, self._saved["random"])
+            hook = replaced(trainer.strategy, on_train_start=restore_after_hooks)
+            self._stack.enter_context(hook)
         _lightning_loops.attach(trainer, self._after_batch, self._after_epoch)
-
-    @staticmethod
-    def _after_hooks(strategy: Any, random_state: dict[str, Any]) -> None:
-        def on_train_start() -> None:
-            del strategy.on_train_start
-            strategy.on_train_start()
-            restore_random_state(random_state)
-
-        strategy.on_train_start = on_train_start
 
     def on_train_epoch_start(self, trainer: Any, *_: Any) -> None:
         if trainer.current_epoch > 0:
@@ -218,13 +244,12 @@ class _AutoResume:
         self._progress.epochs = trainer.current_epoch
         self._progress.batches = loop.batch_progress.current.completed
         # Lightning ends the epoch early if the script has asked it to stop.
-        if not (loop._is_training_done or trainer.should_stop):
+        if not (loop._is_training_done or _lightning_loops.stops_early(trainer)):
             self._save_if_due(is_finished=False)
 
     def _after_epoch(self) -> None:
         trainer, progress = self._trainer, self._progress
         progress.epochs, progress.batches = trainer.current_epoch, 0
-        progress.has_stopped_early = trainer.should_stop
         is_last = _lightning_loops.is_last_epoch(trainer)
         self._save_if_due(is_finished=is_last)
 
@@ -237,12 +262,17 @@ class _AutoResume:
     def _save(self, *, is_finished: bool) -> None:
         trainer = self._trainer
         self._is_due = False
+        # A timer restores its own state, and a later run may have more time.
+        timers = (it for it in trainer.callbacks if isinstance(it, self._package.callbacks.Timer))
+        is_out_of_time = any((timer.time_remaining() or 0) < 0 for timer in timers)
+        self._progress.has_stopped_early = bool(trainer.should_stop) and not is_out_of_time
         with self._training.save(self._step, is_finished=is_finished) as new:
             metrics = trainer.callback_metrics.items()
             state = {
                 "progress": asdict(self._progress),
                 "random": capture_random_state(),
                 "metrics": {name: it.tolist() for name, it in metrics if torch.is_tensor(it)},
+                "superseded": [path for own in self._own for path in own.superseded],
                 "folders": {
                     own.callback.state_key: portable(own.callback.dirpath) for own in self._own
                 },
@@ -250,8 +280,18 @@ class _AutoResume:
             self._training.save_rank_state(new, state)
             self._order.save(new)
             path = new.shared(MODEL_FILE)
-            trainer.save_checkpoint(path, weights_only=False)
+            self._training.write_together(lambda: self._write(path))
             if (best := self._best()) and best.best_step == self._step:
-                self._training.pin_best(new, path)
+                self._training.pin_best(new, path, Path(best.callback.best_model_path).name)
         for own in self._own:
             own.saved_step = None
+
+    def _write(self, path: Path) -> None:
+        """Like `save_checkpoint`, without the barrier, which a rank that fails would miss."""
+        strategy = self._trainer.strategy
+        checkpoint = self._trainer._checkpoint_connector.dump_checkpoint(weights_only=False)
+        writer = strategy.checkpoint_io
+        if isinstance(writer, self._package.plugins.AsyncCheckpointIO):
+            writer = writer.checkpoint_io
+        with replaced(strategy, _checkpoint_io=writer):
+            strategy.save_checkpoint(checkpoint, path)

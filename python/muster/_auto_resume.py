@@ -12,7 +12,7 @@ import re
 import shutil
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -27,10 +27,11 @@ from . import (
     _require_session,
     checkpoint,
 )
-from ._best_model import distribute, values_of_all_ranks
+from ._best_model import distribute, process_group, values_of_all_ranks
 from ._callbacks import BEST_PIN
 from ._connection import Connection, Refused
 from ._description import read_description
+from ._diagnosis import describe
 from ._identity import portable_path
 from ._ranks import Ranks
 
@@ -64,8 +65,9 @@ class Record:
     """How many trainings the process had begun before."""
     is_finished: bool = False
     interval: float = _MIN_INTERVAL_SECONDS
+    best_name: str = ""
+    """The name of the script's best model, of which `best_copy` is the pinned copy."""
     best_copy: str = ""
-    """The pinned copy of the script's best model."""
 
     @staticmethod
     def load(resume: Checkpoint) -> Record | None:
@@ -73,6 +75,10 @@ class Record:
             return None
         fields = json.loads(resume.path(_RECORD_FILE).read_bytes())
         return Record(**{**fields, "facts": Facts(**fields["facts"])})
+
+
+class _SaveFailed(Exception):
+    """The framework could not write its files in some rank."""
 
 
 class _Process:
@@ -104,15 +110,31 @@ class Training:
 
     @contextmanager
     def save(self, step: int, *, is_finished: bool) -> Iterator[NewCheckpoint]:
-        """The caller writes the framework's files in the block."""
-        with checkpoint(step) as new:
-            new._prefers_background = not is_finished
-            started = time.monotonic()
-            yield new
-            self._adapt_interval(time.monotonic() - started)
-            self.record.is_finished = is_finished
-            if self._session.ranks.rank == 0:
-                new.path(_RECORD_FILE).write_text(json.dumps(asdict(self.record)))
+        """The caller writes the framework's files in the block, through `write_together`."""
+        try:
+            with checkpoint(step) as new:
+                new._prefers_background = not is_finished
+                started = time.monotonic()
+                yield new
+                self._adapt_interval(time.monotonic() - started)
+                self.record.is_finished = is_finished
+                if self._session.ranks.rank == 0:
+                    new.path(_RECORD_FILE).write_text(json.dumps(asdict(self.record)))
+        except _SaveFailed as failure:
+            # The script must not fail because of a save that it did not ask for.
+            refuse(f"the save has failed with {failure}")
+            self.record.interval = _MAX_INTERVAL_SECONDS
+            self._set_interval()
+
+    def write_together(self, write: Callable[[], None]) -> None:
+        """Returns once all ranks have written, and leaves the block of `save` if any has failed."""
+        failure = None
+        try:
+            write()
+        except Exception as error:
+            failure = describe(error)
+        if failure := next(filter(None, values_of_all_ranks(failure)), None):
+            raise _SaveFailed(failure)
 
     def save_rank_state(self, new: NewCheckpoint, state: dict[str, Any]) -> None:
         new.path(_rank_file(self._session.ranks.rank)).write_bytes(pickle.dumps(state))
@@ -125,8 +147,8 @@ class Training:
         state: dict[str, Any] = pickle.loads(source.read_bytes())
         return state if source == own else {**state, "random": {}}
 
-    def pin_best(self, new: NewCheckpoint, model: Path) -> None:
-        self.record.best_copy = str(model)
+    def pin_best(self, new: NewCheckpoint, copy: Path, name: str) -> None:
+        self.record.best_copy, self.record.best_name = str(copy), name
         new.pin(BEST_PIN)
 
     def restore_best(self, path: str) -> None:
@@ -137,7 +159,8 @@ class Training:
         is_first = self._session.ranks.rank == 0
         if values_of_all_ranks(os.path.exists(path))[0]:
             return
-        copy = distribute(self.record.best_copy, self.resume)
+        is_pinned = Path(path).name == self.record.best_name
+        copy = is_pinned and distribute(self.record.best_copy, self.resume)
         if not copy:
             self._session.ranks.warn(f"no node of the job has the best model so far, {path}")
         elif is_first:
@@ -206,7 +229,9 @@ def _find(own: Record, ranks: Ranks) -> Training | None:
         has_other_command, has_ended = _compare_programs(resume, session.selection.identity)
         is_continued = saved and _continues(own, saved, has_other_command, has_ended)
         if values_of_all_ranks(is_continued)[0] and saved:
-            ranks.warn(f"the training continues after step {resume.step}")
+            which = f"training {own.call + 1} of this process" if own.call else "the training"
+            note = " (its earlier end)" if saved.is_finished else ""
+            ranks.warn(f"{which} continues after step {resume.step}{note}")
             return Training(resume, Record(**{**vars(saved), "facts": own.facts, "call": own.call}))
         others.append(f"{resume.folder.parent.name} {_describe_difference(own, saved)}")
 
@@ -230,8 +255,11 @@ def _continues(own: Record, saved: Record, has_other_command: bool, has_ended: b
     may_be_skipped = saved.is_finished and not has_ended
     if own.call != saved.call or own.facts.model != saved.facts.model or may_be_skipped:
         return False
-    has_same_data = own.facts.data == saved.facts.data and not saved.is_finished
-    return has_other_command or has_same_data or own.facts.folder == saved.facts.folder
+    has_same_folder = own.facts.folder == saved.facts.folder
+    if has_other_command or saved.is_finished:
+        return has_other_command or has_same_folder
+    has_same_settings = own.facts.settings == saved.facts.settings
+    return own.facts.data == saved.facts.data or (has_same_folder and has_same_settings)
 
 
 def _describe_difference(own: Record, saved: Record | None) -> str:
@@ -245,6 +273,10 @@ def find_ranks(rank: int, size: int, local_rank: int) -> Ranks | None:
     """Checks the framework's view against the job's: all processes have to train together."""
     given = Ranks.from_environment()
     replicas = int(os.environ["MUSTER_GANG_SIZE"])
+    group = process_group()
+    if group and group.get_world_size() != size:
+        refuse("only some of the job's processes take part in it")
+        return None
     if given.size == size:
         return given
     # The framework has started the other processes of each replica itself.
@@ -295,19 +327,6 @@ def copy_whole(source: Path, target: Path) -> None:
     else:
         shutil.copyfile(source, partial)
     partial.replace(target)
-
-
-@contextmanager
-def replaced(owner: Any, **values: Any) -> Iterator[None]:
-    """Sets attributes of one object for the duration of a block."""
-    previous = {name: vars(owner)[name] for name in values if name in vars(owner)}
-    vars(owner).update(values)
-    try:
-        yield
-    finally:
-        for name in values:
-            vars(owner).pop(name, None)
-        vars(owner).update(previous)
 
 
 def _fixed_interval() -> float | None:

@@ -16,12 +16,13 @@ import transformers
 from transformers.trainer_callback import TrainerCallback
 
 from . import Error, _auto_resume, _fingerprint, _trainer_snapshot
-from ._auto_resume import Facts, Training, portable, replaced
+from ._auto_resume import Facts, Training, portable
 from ._best_model import distribute, values_of_all_ranks
 from ._callbacks import capture_random_state, exit_if_stopping, restore_random_state
 from ._gradient_order import GradientOrder
 from ._identity import local_path
-from ._trainer_files import FOLDER, NOT_FOR_LOADING, has_finished
+from ._patches import replaced
+from ._trainer_files import FOLDER, NOT_FOR_LOADING
 
 _OLDEST_VERSION = (4, 46)
 _METHODS = (
@@ -63,6 +64,11 @@ def _may_attach(trainer: Any, trial: Any) -> bool:
     if trial is not None:
         _auto_resume.refuse("hyperparameter_search() is not supported; use `muster search`")
         return False
+    try:
+        getattr(transformers.trainer, "check_torch_load_is_safe", lambda: None)()
+    except ValueError:
+        _auto_resume.refuse(f"this Trainer loads no checkpoint with torch {torch.__version__}")
+        return False
     return _auto_resume.is_supported(
         "transformers", transformers.__version__, _OLDEST_VERSION, {trainer: _METHODS}
     )
@@ -93,7 +99,8 @@ class AutoResume(TrainerCallback):
 
         # It comes first, because the others' hooks at the start of a step run again on resuming.
         trainer.callback_handler.callbacks.insert(0, self)
-        stack.callback(trainer.callback_handler.remove_callback, self)
+        # Unlike `remove_callback`, this tolerates a script that has removed it.
+        stack.callback(trainer.callback_handler.pop_callback, self)
         load_best = functools.partial(self._load_best, trainer._load_best_model)
         stack.enter_context(replaced(trainer, _load_best_model=load_best))
 
@@ -152,9 +159,9 @@ class AutoResume(TrainerCallback):
                 _trainer_snapshot.save(self._trainer, new, name)
             else:
                 folder = new.shared(FOLDER)
-                self._let_trainer_save(folder)
+                self._training.write_together(lambda: self._let_trainer_save(folder))
                 if is_best:
-                    self._training.pin_best(new, folder.parent / name)
+                    self._training.pin_best(new, folder.parent / name, f"checkpoint-{step}")
             self._training.save_rank_state(new, self._rank_state(is_finished))
 
     def _let_trainer_save(self, folder: Path) -> None:
@@ -168,11 +175,10 @@ class AutoResume(TrainerCallback):
         options = dict.fromkeys(["save_only_model", "save_on_each_node", "push_to_hub"], False)
         with replaced(state, **kept), replaced(trainer.args, output_dir=str(folder), **options):
             trainer._save_checkpoint(trainer.model_wrapped, None)
-        trainer.accelerator.wait_for_everyone()
 
     def _rank_state(self, is_finished: bool) -> dict[str, Any]:
-        trainer = self._trainer
-        best = trainer.state.best_model_checkpoint
+        trainer, state = self._trainer, self._trainer.state
+        best = state.best_model_checkpoint
         losses = {name: float(it) for name, it in vars(trainer).items() if name in _LOSS_ATTRIBUTES}
         if is_finished and "_tr_loss" in losses:
             # The Trainer has added it to the total by now.
@@ -180,6 +186,7 @@ class AutoResume(TrainerCallback):
         return {
             "best": best and portable(best),
             "callbacks": [(type(it).__name__, it.state()) for it in self._stateful_callbacks()],
+            "has_stopped_early": is_finished and state.global_step < state.max_steps,
             "losses": losses,
             "operations": trainer.current_flos,
             "first_step": getattr(trainer, "_initial_global_step", 0),
@@ -209,7 +216,7 @@ class AutoResume(TrainerCallback):
             self._stack.enter_context(
                 replaced(trainer, _load_rng_state=lambda *_: restore_random_state(saved["random"]))
             )
-        if has_finished(Path(self.resume_path), trainer.state.max_steps):
+        if saved["has_stopped_early"] or trainer.state.global_step >= trainer.state.max_steps:
             # The Trainer would run one more step before it checks whether to stop.
             control.should_training_stop = True
             idle = {

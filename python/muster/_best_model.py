@@ -33,7 +33,7 @@ class _Inventory:
 
 def values_of_all_ranks(value: _Value) -> list[_Value]:
     """Every rank has to call this. Without a process group, it returns only the caller's value."""
-    distributed = _process_group()
+    distributed = process_group()
     if not distributed:
         return [value]
     values = [value] * distributed.get_world_size()
@@ -88,7 +88,7 @@ def distribute(stored: str, resume: Checkpoint | None, skip: tuple[str, ...] = (
 
     # The copier may be writing to the checkpoint's own folder.
     received = _own_root() / _RECEIVED_FOLDER
-    distributed = _process_group()
+    distributed = process_group()
     neighbours = [rank for rank in incomplete if inventories[rank].replica == own.replica]
     is_writer = neighbours[:1] == [distributed.get_rank()]
     if is_writer:
@@ -120,7 +120,7 @@ def _broadcast_file(sender: int, source: Path | None, target: Path | None) -> No
     with open(source or os.devnull, "rb") as reader, open(target or os.devnull, "r+b") as writer:
         while True:
             chunk = [reader.read(_CHUNK_BYTES)]
-            _process_group().broadcast_object_list(chunk, src=sender)
+            process_group().broadcast_object_list(chunk, src=sender)
             if not chunk[0]:
                 return
             writer.write(chunk[0])
@@ -145,7 +145,7 @@ def _roots(resume: Checkpoint | None) -> list[Path]:
     return [_own_root(), resume.folder.parent] if resume else [_own_root()]
 
 
-def _process_group() -> Any:
+def process_group() -> Any:
     """Returns `torch.distributed` if the program has initialized it."""
     distributed = sys.modules.get("torch.distributed")
     if distributed and distributed.is_available() and distributed.is_initialized():

@@ -57,10 +57,12 @@ def _walk(root: object) -> Iterator[str]:
 
 def _parts(value: Any) -> list[Any]:
     package = type(value).__module__.partition(".")[0]
-    if isinstance(value, torch.Tensor) or (package == "numpy" and hasattr(value, "shape")):
-        flat = value.flat if package == "numpy" else value.detach().view(-1)
-        elements = [flat[index] for index in _positions(len(flat))]
-        return [*value.shape, *(it.item() if hasattr(it, "item") else it for it in elements)]
+    if isinstance(value, torch.Tensor):
+        return [*value.shape, *(_element(value, index) for index in _positions(value.numel()))]
+    if package == "numpy" and hasattr(value, "shape"):
+        return [*value.shape, *value.flat[_positions(value.size)].tolist()]
+    if package == "pandas" and hasattr(value, "iloc"):
+        return [*value.shape, value.iloc[_positions(len(value))].to_numpy().tolist()]
     if package == "datasets" and hasattr(value, "with_format") and hasattr(value, "num_rows"):
         # Its attributes name cache files, which differ between nodes.
         return [len(value), value.with_format("arrow")[_positions(len(value))].to_pydict()]
@@ -71,6 +73,15 @@ def _parts(value: Any) -> list[Any]:
     if isinstance(value, _OPAQUE_TYPES):
         return []
     return list(getattr(value, "__dict__", {}).values())[:_MAX_ATTRIBUTES]
+
+
+def _element(tensor: Any, index: int) -> Any:
+    """Unlike `reshape`, this does not copy a tensor that is not contiguous."""
+    coordinates = []
+    for length in reversed(tensor.shape):
+        index, coordinate = divmod(index, length)
+        coordinates.append(coordinate)
+    return tensor[tuple(reversed(coordinates))].item()
 
 
 def _sample(values: Sequence[Any]) -> list[Any]:

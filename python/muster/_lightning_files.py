@@ -8,9 +8,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from ._auto_resume import copy_whole, portable, replaced
+from ._auto_resume import copy_whole, portable
 from ._best_model import values_of_all_ranks
 from ._identity import local_path
+from ._patches import replaced
 
 _PATH_KEYS = ("best_model_path", "kth_best_model_path", "last_model_path")
 
@@ -30,7 +31,8 @@ class OwnCheckpoints:
         self.best_step: int | None = None
         self._journal = journal
         self._save, self._file_exists = callback._save_checkpoint, callback.file_exists
-        self._superseded = _written_after(journal, step)
+        self.superseded = _written_after(journal, step)
+        """The files of saves that will be repeated."""
         stack.enter_context(
             replaced(callback, _save_checkpoint=self._note_save, file_exists=self._is_taken)
         )
@@ -69,7 +71,7 @@ class OwnCheckpoints:
         if trainer.is_global_zero:
             with self._journal.open("a") as journal:
                 journal.write(json.dumps([trainer.global_step, portable(str(path))]) + "\n")
-        self._superseded.discard(portable(str(path)))
+        self.superseded.discard(portable(str(path)))
         self.saved_step = trainer.global_step
         if self.callback.monitor and str(path) == self.callback.best_model_path:
             self.best_step = trainer.global_step
@@ -78,7 +80,7 @@ class OwnCheckpoints:
     def _is_taken(self, path: str, trainer: Any) -> bool:
         """A repeated save replaces its own earlier file, instead of getting the suffix `-v1`."""
         exists = self._file_exists(path, trainer)
-        is_superseded = trainer.strategy.broadcast(portable(str(path)) in self._superseded)
+        is_superseded = trainer.strategy.broadcast(portable(str(path)) in self.superseded)
         return bool(exists and not is_superseded)
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ._callbacks import Progress, restore_random_state
+from ._patches import Hook
 
 MODEL_FILE = "last.ckpt"
 
@@ -33,7 +34,8 @@ def attach(trainer: Any, after_batch: Callable[[], None], after_epoch: Callable[
         type(epochs).on_advance_end(epochs)
         after_epoch()
 
-    batches.on_advance_end, epochs.on_advance_end = end_batch, end_epoch
+    batches.on_advance_end = Hook(batches, "on_advance_end", end_batch)
+    epochs.on_advance_end = Hook(epochs, "on_advance_end", end_epoch)
 
 
 def detach(trainer: Any) -> None:
@@ -41,9 +43,14 @@ def detach(trainer: Any) -> None:
         vars(loop).pop("on_advance_end", None)
 
 
+def stops_early(trainer: Any) -> bool:
+    """A request to stop has no effect before `min_epochs` and `min_steps`."""
+    return bool(trainer.should_stop and trainer.fit_loop._can_stop_early)
+
+
 def is_last_epoch(trainer: Any) -> bool:
     return bool(
-        trainer.should_stop
+        stops_early(trainer)
         or trainer.current_epoch == trainer.max_epochs
         or 0 <= trainer.max_steps <= trainer.global_step
     )

@@ -17,7 +17,7 @@ from . import Checkpoint, Error, checkpoint, should_save, step
 from ._best_model import distribute, locate, locate_step, values_of_all_ranks
 from ._callbacks import BEST_PIN, LateValues, exit_if_stopping, is_lost, ranks
 from ._gradient_order import GradientOrder
-from ._trainer_files import FOLDER, NOT_FOR_LOADING, STATE_FILE, has_finished
+from ._trainer_files import FOLDER, NOT_FOR_LOADING, STATE_FILE
 
 __all__ = ["MusterCallback"]
 
@@ -75,7 +75,7 @@ class MusterCallback(TrainerCallback):
         resume = self._resume if self.resume_path else None
         self._order = GradientOrder(self._trainer.model_wrapped, resume)
         self._restore_best(state)
-        if self.resume_path and has_finished(Path(self.resume_path), state.max_steps):
+        if self.resume_path and _has_finished(Path(self.resume_path), state.max_steps):
             # The Trainer would run one more step before it checks whether to stop.
             control.should_training_stop = True
             self._trainer.get_batch_samples = lambda *_, **__: ([], None)
@@ -184,3 +184,13 @@ class MusterCallback(TrainerCallback):
             state.best_model_checkpoint = previous_best
         # Until `on_save`, for integrations that upload `output_dir/checkpoint-N` in that event.
         trainer.args.output_dir = folder
+
+
+def _has_finished(folder: Path, max_steps: int) -> bool:
+    """Whether the saved training has reached `max_steps`, or was stopped before its own limit."""
+    saved = json.loads((folder / STATE_FILE).read_bytes())
+    control = saved["stateful_callbacks"]["TrainerControl"]["args"]
+    has_stopped_early = (
+        control["should_training_stop"] and saved["global_step"] < saved["max_steps"]
+    )
+    return bool(has_stopped_early or saved["global_step"] >= max_steps)

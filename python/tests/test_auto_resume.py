@@ -1,3 +1,5 @@
+import argparse
+import pickle
 from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
@@ -5,8 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from muster import Error, _auto_resume
-from muster._auto_resume import Facts, Record, _continues, replaced
+from muster._auto_resume import Facts, Record, _continues
 from muster._lightning_files import _written_after
+from muster._patches import replaced
 from muster._ranks import Ranks
 
 FACTS = Facts(model="model", data="data", settings="settings", folder="out")
@@ -21,6 +24,7 @@ def test_an_interrupted_training_continues_with_a_timestamp_or_a_split_without_a
     assert continues("folder settings")
     assert continues("data")
     assert not continues("folder data")
+    assert not continues("data settings")
     assert not continues("model", has_other_command=True)
 
 
@@ -80,6 +84,13 @@ def test_replaced_attributes_return_after_an_error():
     with pytest.raises(KeyError), replaced(owner, own=2, added=3):
         raise KeyError(owner.own + owner.added)
     assert vars(owner) == {"own": 1}
+
+
+def test_a_copy_of_an_object_has_its_own_method_back():
+    owner = argparse.Namespace()
+    with replaced(owner, _get_args=lambda: "replaced"):
+        assert owner._get_args() == "replaced"
+        assert pickle.loads(pickle.dumps(owner))._get_args() == []
 
 
 def test_only_files_from_after_the_checkpoint_are_superseded(tmp_path):

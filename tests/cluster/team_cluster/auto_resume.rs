@@ -43,8 +43,9 @@ fn check_kills(framework: &str, options: &str, faults: &str, resumed_steps: &[u3
 
     assert_eq!(results(&outcome.stdout), results(&expected), "{outcome:#?}");
     let output = format!("{}{}", outcome.stdout, outcome.stderr);
-    let resumed = output.lines().filter_map(|line| line.split_once("continues after step "));
-    let resumed: Vec<u32> = resumed.map(|(_, step)| step.trim().parse().unwrap()).collect();
+    let texts = output.split("continues after step ").skip(1);
+    let resumed: Vec<u32> =
+        texts.map(|text| text.split_whitespace().next().unwrap().parse().unwrap()).collect();
     assert_eq!(resumed, resumed_steps, "{outcome:#?}");
 }
 

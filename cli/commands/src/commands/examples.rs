@@ -87,6 +87,7 @@ const FILES: &[(&str, &str)] = files![
     "train.py",
     "trainjob/all_reduce.py",
     "trainjob/trainjob.yaml",
+    "unmodified/train.py",
     "volumes/job.yaml",
     "xgboostjob/train.py",
     "xgboostjob/xgboostjob.yaml",

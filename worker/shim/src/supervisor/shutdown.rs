@@ -164,7 +164,7 @@ impl Shutdown {
                 (Stage::Deferring { terminate_at, handles_signal_until, .. }, ..) => {
                     (terminate_at.min(halfway), handles_signal_until, Action::AwaitCheckpoint)
                 }
-                // A program that saves through the barrier needs no signal, and may not survive one.
+                // A program that saves at the barrier needs no signal, and may not survive one.
                 (_, Replica::Saving, _) => (halfway, None, Action::AwaitCheckpoint),
                 (_, Replica::Running, Some(lead)) => {
                     (after(now, lead), Some(after(now, lead)), Action::SendPreemptionSignal)

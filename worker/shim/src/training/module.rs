@@ -30,7 +30,7 @@ macro_rules! sources {
 }
 
 const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 43] = sources![
+const MODULE_SOURCES: [(&str, &str); 44] = sources![
     "muster":
     "__init__.py",
     "_addresses.py",
@@ -57,6 +57,7 @@ const MODULE_SOURCES: [(&str, &str); 43] = sources![
     "_lightning_loops.py",
     "_mounts.py",
     "_new_checkpoint.py",
+    "_patches.py",
     "_process_groups.py",
     "_ranks.py",
     "_readers.py",
