@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
+from weakref import WeakSet
 
 import torch
 
@@ -23,6 +24,8 @@ from ._lightning_loops import MODEL_FILE
 from ._patches import replaced
 
 _OLDEST_VERSION = (2, 2)
+# A `ModelCheckpoint` without a folder gets one at its first use, with a new number at each start.
+_with_default_folder: WeakSet[Any] = WeakSet()
 
 
 def attach(module: Any) -> None:
@@ -32,12 +35,18 @@ def attach(module: Any) -> None:
     @functools.wraps(original)
     def run(trainer: Any, *arguments: Any, **options: Any) -> Any:
         package = sys.modules[module.__name__.removesuffix(".trainer.trainer")]
+        savers = _model_checkpoints(trainer, package)
+        _with_default_folder.update(saver for saver in savers if not saver.dirpath)
         with ExitStack() as stack:
             if trainer.state.fn == "fit" and _may_attach(trainer, package):
                 _Fit(trainer, package, stack)
             return original(trainer, *arguments, **options)
 
     module.Trainer._run = run
+
+
+def _model_checkpoints(trainer: Any, package: Any) -> list[Any]:
+    return [it for it in trainer.callbacks if isinstance(it, package.callbacks.ModelCheckpoint)]
 
 
 def _may_attach(trainer: Any, package: Any) -> bool:
@@ -68,19 +77,14 @@ class _Fit:
 
     def __init__(self, trainer: Any, package: Any, stack: ExitStack) -> None:
         self._trainer, self._package, self._stack = trainer, package, stack
-        # Lightning is about to fill in the missing ones.
         self._given_folders = {
             callback.state_key: portable(str(callback.dirpath))
-            for callback in self._model_checkpoints()
-            if callback.dirpath
+            for callback in _model_checkpoints(trainer, package)
+            if callback not in _with_default_folder
         }
         connector = trainer._checkpoint_connector
         self._load = connector._restore_modules_and_callbacks
         stack.enter_context(replaced(connector, _restore_modules_and_callbacks=self._join_and_load))
-
-    def _model_checkpoints(self) -> list[Any]:
-        kind = self._package.callbacks.ModelCheckpoint
-        return [callback for callback in self._trainer.callbacks if isinstance(callback, kind)]
 
     def _join_and_load(self, *arguments: Any, **options: Any) -> None:
         trainer = self._trainer
@@ -91,7 +95,8 @@ class _Fit:
             return
 
         kind = type("AutoResume", (_AutoResume, self._package.Callback), {})
-        local = [it for it in self._model_checkpoints() if "://" not in str(it.dirpath)]
+        savers = _model_checkpoints(trainer, self._package)
+        local = [it for it in savers if "://" not in str(it.dirpath)]
         callback = kind(trainer, self._package, training, local, self._stack)
         if not training.resume:
             self._load(*arguments, **options)

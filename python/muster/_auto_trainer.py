@@ -64,6 +64,10 @@ def _may_attach(trainer: Any, trial: Any) -> bool:
     if trial is not None:
         _auto_resume.refuse("hyperparameter_search() is not supported; use `muster search`")
         return False
+    is_sharded = any(hasattr(it, "device_mesh") for it in trainer.model.parameters())
+    if is_sharded and not trainer.is_fsdp_enabled:
+        _auto_resume.refuse("the Trainer cannot resume a model that it has not sharded itself")
+        return False
     try:
         getattr(transformers.trainer, "check_torch_load_is_safe", lambda: None)()
     except ValueError:
