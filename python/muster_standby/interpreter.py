@@ -37,6 +37,16 @@ HIGHEST_OOM_SCORE = b"1000"
 WAITING_TITLE = b"muster-standby"
 
 
+def exempt_imports_from_collection() -> None:
+    """A full collection, with which Hugging Face's Trainer begins, would take 0.3 s for them."""
+    # These have to be the program's own instances, which the modules of this package are not.
+    atexit, gc = sys.modules.get("atexit"), sys.modules.get("gc")
+    if atexit and gc:
+        gc.freeze()
+        # Frozen objects would keep the program's objects alive at exit, and its files unflushed.
+        atexit.register(gc.unfreeze)
+
+
 class Standby:
     def __init__(self, plan_file: str) -> None:
         self._attributes = process.attributes()
@@ -75,6 +85,7 @@ class Standby:
         if changed := dependencies.finish():
             self._give_up("unusable", f"{changed} changed while it was imported")
 
+        exempt_imports_from_collection()
         # Nobody should mistake a waiting standby for the training.
         command_line = process.set_title(WAITING_TITLE)
         with_client = self._wait_for_client()

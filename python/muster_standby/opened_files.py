@@ -77,7 +77,7 @@ class Observer:
         if has_suffix and not opened.endswith(self._suffixes):
             return
         path = self._in_project(opened)
-        if path is None or not os.path.isfile(path):
+        if path is None or not os.path.isfile(path) or _is_in_checkpoint(path):
             return
 
         found = os.stat(path)
@@ -151,6 +151,12 @@ class Observer:
             return function(*arguments, **keywords)
 
         return write
+
+
+def _is_in_checkpoint(path: str) -> bool:
+    """The files from which a job resumes are no sources of its run."""
+    parent, found, rest = path.partition("/step-")
+    return bool(found) and os.path.isfile(f"{parent}/step-{rest.partition('/')[0]}/.muster/0.json")
 
 
 def _is_outdated(bytecode: str, source: os.stat_result) -> bool:
