@@ -63,17 +63,21 @@ fn a_killed_training_and_one_on_two_nodes_end_with_the_loss_of_an_undisturbed_on
 
 #[test]
 #[ignore = "long: needs root and torch"]
-fn the_example_of_the_readme_resumes_compares_and_fetches() {
-    let Some(machines) = Machines::new(1) else { return };
-    Instance::new().muster(&["env", "build", "pytorch/pytorch:latest"]).ok();
+fn the_example_of_the_readme_explains_resumes_and_compares() {
+    let Some(mut machines) = Machines::new(1) else { return };
+    let build = ["env", "build", "pytorch/pytorch:latest", "--packages", "lightning"];
+    Instance::new().muster(&build).ok();
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md")).unwrap();
     let commands: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
 
-    machines.run(0, &format!("cd examples/checkpoints\n{}", commands.join("\n")));
+    machines.start(0, &format!("cd examples/unmodified\n{}", commands[0]));
+    until("the hang is explained", || machines.output(0).contains("train.py:30").then_some(()));
+    machines.run(0, "muster suspend first");
+    machines.run(0, &format!("cd examples/unmodified\n{}", commands[1..].join("\n")));
 
     let output = machines.output(0);
-    let first_step: u32 = word_after(&output, "starts at step ").parse().unwrap();
-    assert!(first_step > 500, "{output}");
+    let resumed_step: u32 = word_after(&output, "continues after step ").parse().unwrap();
+    assert!(resumed_step > 0, "{output}");
     assert_eq!(word_after(&output, "restarts   0"), "1", "{output}");
-    assert!(machines.home(0).join("examples/checkpoints/model/state.pt").is_file(), "{output}");
+    assert!(output.contains("+        if self.current_epoch % 5 == 4:"), "{output}");
 }
