@@ -19,7 +19,7 @@ from ._auto_resume import Facts, Training, portable
 from ._best_model import distribute
 from ._callbacks import Progress, capture_random_state, exit_if_stopping, restore_random_state
 from ._gradient_order import GradientOrder
-from ._lightning_files import OwnCheckpoints
+from ._lightning_files import OwnCheckpoints, written_after
 from ._lightning_loops import MODEL_FILE
 from ._patches import replaced
 
@@ -150,10 +150,11 @@ class _AutoResume:
         self._has_started = False
         self._loader_states: list[Any] = []
         journal = training.folder / "own-checkpoints.jsonl"
-        self._own = [OwnCheckpoints(callback, journal, self._step, stack) for callback in own]
-        for checkpoints in self._own:
-            # Unlike a checkpoint, the journal does not move to another node.
-            checkpoints.superseded.update(self._saved.get("superseded", []))
+        # Unlike a checkpoint, the journal does not move to another node.
+        self._superseded = written_after(journal, self._step).union(
+            self._saved.get("superseded", [])
+        )
+        self._own = [OwnCheckpoints(it, journal, self._superseded, stack) for it in own]
 
         trainer.callbacks.append(self)
         stack.callback(self._detach)
@@ -277,7 +278,7 @@ class _AutoResume:
                 "progress": asdict(self._progress),
                 "random": capture_random_state(),
                 "metrics": {name: it.tolist() for name, it in metrics if torch.is_tensor(it)},
-                "superseded": [path for own in self._own for path in own.superseded],
+                "superseded": sorted(self._superseded),
                 "folders": {
                     own.callback.state_key: portable(own.callback.dirpath) for own in self._own
                 },

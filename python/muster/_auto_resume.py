@@ -122,8 +122,8 @@ class Training:
                     new.path(_RECORD_FILE).write_text(json.dumps(asdict(self.record)))
         except _SaveFailed as failure:
             # The script must not fail because of a save that it did not ask for.
-            refuse(f"the save has failed with {failure}")
-            self.record.interval = _MAX_INTERVAL_SECONDS
+            _notify(f"--auto-resume could not save, and the training goes on: {failure}")
+            self.record.interval = min(2 * self.record.interval, _MAX_INTERVAL_SECONDS)
             self._set_interval()
 
     def write_together(self, write: Callable[[], None]) -> None:
@@ -131,6 +131,9 @@ class Training:
         failure = None
         try:
             write()
+        except _SaveFailed:
+            # All ranks have left a nested call.
+            raise
         except Exception as error:
             failure = describe(error)
         if failure := next(filter(None, values_of_all_ranks(failure)), None):
@@ -300,8 +303,12 @@ def is_supported(name: str, version: str, oldest: tuple[int, int], needs: dict[A
 
 
 def refuse(reason: str) -> None:
-    """The training goes on without checkpoints. The notice becomes an event of the job."""
-    text = f"--auto-resume does not save this training: {reason}"
+    """The training goes on without checkpoints."""
+    _notify(f"--auto-resume does not save this training: {reason}")
+
+
+def _notify(text: str) -> None:
+    """Prints a warning once, and makes it an event of the job."""
     if text in _Process.notices or os.environ.get("LOCAL_RANK", "0") not in ("0", "-1"):
         return
     _Process.notices |= {text}

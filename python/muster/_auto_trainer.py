@@ -44,11 +44,8 @@ def attach(module: Any) -> None:
     @functools.wraps(original)
     def train(trainer: Any, *arguments: Any, **options: Any) -> Any:
         call = signature.bind(trainer, *arguments, **options)
-        ranks = _may_attach(trainer, call.arguments.get("trial")) and _auto_resume.find_ranks(
-            trainer.args.process_index, trainer.args.world_size, trainer.args.local_process_index
-        )
         with ExitStack() as stack:
-            training = ranks and stack.enter_context(_auto_resume.join(_facts(trainer), ranks))
+            training = _join(trainer, stack) if _may_attach(trainer, call) else None
             if training:
                 callback = AutoResume(trainer, training, stack)
                 if callback.resume_path:
@@ -58,10 +55,18 @@ def attach(module: Any) -> None:
     module.Trainer.train = train
 
 
-def _may_attach(trainer: Any, trial: Any) -> bool:
+def _join(trainer: Any, stack: ExitStack) -> Training | None:
+    args = trainer.args
+    ranks = _auto_resume.find_ranks(args.process_index, args.world_size, args.local_process_index)
+    if not ranks:
+        return None
+    return stack.enter_context(_auto_resume.join(_facts(trainer), ranks))
+
+
+def _may_attach(trainer: Any, call: inspect.BoundArguments) -> bool:
     if not _auto_resume.may_attach():
         return False
-    if trial is not None:
+    if call.arguments.get("trial") is not None:
         _auto_resume.refuse("hyperparameter_search() is not supported; use `muster search`")
         return False
     is_sharded = any(hasattr(it, "device_mesh") for it in trainer.model.parameters())
@@ -177,7 +182,16 @@ class AutoResume(TrainerCallback):
             "stateful_callbacks": copy.deepcopy(state.stateful_callbacks),
         }
         options = dict.fromkeys(["save_only_model", "save_on_each_node", "push_to_hub"], False)
-        with replaced(state, **kept), replaced(trainer.args, output_dir=str(folder), **options):
+        save_model = trainer.save_model
+
+        def save_model_together(*arguments: Any, **keywords: Any) -> None:
+            # A barrier follows, which a rank that fails would miss.
+            self._training.write_together(lambda: save_model(*arguments, **keywords))
+
+        with ExitStack() as stack:
+            stack.enter_context(replaced(state, **kept))
+            stack.enter_context(replaced(trainer.args, output_dir=str(folder), **options))
+            stack.enter_context(replaced(trainer, save_model=save_model_together))
             trainer._save_checkpoint(trainer.model_wrapped, None)
 
     def _rank_state(self, is_finished: bool) -> dict[str, Any]:
@@ -223,7 +237,7 @@ class AutoResume(TrainerCallback):
         if saved["has_stopped_early"] or trainer.state.global_step >= trainer.state.max_steps:
             # The Trainer would run one more step before it checks whether to stop.
             control.should_training_stop = True
-            idle = {
+            idle: dict[str, Any] = {
                 "get_batch_samples": lambda *_, **__: ([], None),
                 "_maybe_log_save_evaluate": lambda *_, **__: None,
                 "_run_epoch": lambda *_, **__: None,

@@ -21,18 +21,19 @@ class OwnCheckpoints:
 
     Args:
         journal: Where rank 0 notes each file before the callback writes it.
-        step: The step from which the training resumes.
+        superseded: The files of saves that will be repeated, which all callbacks share.
     """
 
-    def __init__(self, callback: Any, journal: Path, step: int, stack: ExitStack) -> None:
+    def __init__(
+        self, callback: Any, journal: Path, superseded: set[str], stack: ExitStack
+    ) -> None:
         self.callback = callback
         self.saved_step: int | None = None
         """When the callback has last saved, unless a checkpoint has been committed since."""
         self.best_step: int | None = None
         self._journal = journal
         self._save, self._file_exists = callback._save_checkpoint, callback.file_exists
-        self.superseded = _written_after(journal, step)
-        """The files of saves that will be repeated."""
+        self._superseded = superseded
         stack.enter_context(
             replaced(callback, _save_checkpoint=self._note_save, file_exists=self._is_taken)
         )
@@ -71,7 +72,7 @@ class OwnCheckpoints:
         if trainer.is_global_zero:
             with self._journal.open("a") as journal:
                 journal.write(json.dumps([trainer.global_step, portable(str(path))]) + "\n")
-        self.superseded.discard(portable(str(path)))
+        self._superseded.discard(portable(str(path)))
         self.saved_step = trainer.global_step
         if self.callback.monitor and str(path) == self.callback.best_model_path:
             self.best_step = trainer.global_step
@@ -80,11 +81,11 @@ class OwnCheckpoints:
     def _is_taken(self, path: str, trainer: Any) -> bool:
         """A repeated save replaces its own earlier file, instead of getting the suffix `-v1`."""
         exists = self._file_exists(path, trainer)
-        is_superseded = trainer.strategy.broadcast(portable(str(path)) in self.superseded)
+        is_superseded = trainer.strategy.broadcast(portable(str(path)) in self._superseded)
         return bool(exists and not is_superseded)
 
 
-def _written_after(journal: Path, step: int) -> set[str]:
+def written_after(journal: Path, step: int) -> set[str]:
     # A kill may have cut off the last line.
     lines = journal.read_text().split("\n")[:-1] if journal.exists() else []
     return {path for written, path in map(json.loads, lines) if written > step}

@@ -8,7 +8,7 @@ import pytest
 
 from muster import Error, _auto_resume
 from muster._auto_resume import Facts, Record, _continues
-from muster._lightning_files import _written_after
+from muster._lightning_files import written_after
 from muster._patches import replaced
 from muster._ranks import Ranks
 
@@ -95,6 +95,6 @@ def test_a_copy_of_an_object_has_its_own_method_back():
 
 def test_only_files_from_after_the_checkpoint_are_superseded(tmp_path):
     journal = tmp_path / "journal"
-    assert _written_after(journal, 0) == set()
+    assert written_after(journal, 0) == set()
     journal.write_text('[4, "a.ckpt"]\n[8, "b.ckpt"]\n[12, "c.c')
-    assert _written_after(journal, 4) == {"b.ckpt"}
+    assert written_after(journal, 4) == {"b.ckpt"}

@@ -30,7 +30,7 @@ def test_names_arrive_in_their_order_so_that_a_limit_drops_the_last(monkeypatch)
     def record(_step, values):
         names.extend(values)
 
-    monkeypatch.setattr(muster, "_session", SimpleNamespace(step=record))
+    monkeypatch.setattr(muster, "_session", SimpleNamespace(step=record, is_automatic=False))
     monkeypatch.setattr(_values, "report", record)
     values = {"loss": 1, **{f"layer{index}/grad": 1 for index in range(10_000)}}
     muster.step(1, **values)
