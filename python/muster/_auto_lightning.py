@@ -14,8 +14,9 @@ from weakref import WeakSet
 
 import torch
 
-from . import _auto_resume, _fingerprint, _lightning_loops
-from ._auto_resume import Facts, Training, portable
+from . import _auto_resume, _auto_support, _fingerprint, _lightning_loops
+from ._auto_record import Facts
+from ._auto_resume import Training, portable
 from ._best_model import distribute
 from ._callbacks import Progress, capture_random_state, exit_if_stopping, restore_random_state
 from ._gradient_order import GradientOrder
@@ -57,16 +58,16 @@ def _may_attach(trainer: Any, package: Any) -> bool:
     }
     if trainer.fast_dev_run or not _auto_resume.may_attach():
         return False
-    if not _auto_resume.is_supported("Lightning", package.__version__, _OLDEST_VERSION, needs):
+    if not _auto_support.is_supported("Lightning", package.__version__, _OLDEST_VERSION, needs):
         return False
 
     kinds = (package.callbacks.LearningRateFinder, package.callbacks.BatchSizeFinder)
     finders = [callback for callback in trainer.callbacks if isinstance(callback, kinds)]
     # A `Tuner` calls `fit` only for its search, and then undoes the steps.
     if finders and not any(finder._early_exit for finder in finders):
-        _auto_resume.refuse(f"{type(finders[0]).__name__} is not supported; use a Tuner instead")
+        _auto_support.refuse(f"{type(finders[0]).__name__} is not supported; use a Tuner instead")
     if method := getattr(trainer.strategy.launcher, "_start_method", None):
-        _auto_resume.refuse(
+        _auto_support.refuse(
             f'a strategy that starts processes by {method} is not supported; use "ddp"'
         )
     return not (finders or method)
@@ -88,7 +89,9 @@ class _Fit:
 
     def _join_and_load(self, *arguments: Any, **options: Any) -> None:
         trainer = self._trainer
-        ranks = _auto_resume.find_ranks(trainer.global_rank, trainer.world_size, trainer.local_rank)
+        ranks = _auto_support.find_ranks(
+            trainer.global_rank, trainer.world_size, trainer.local_rank
+        )
         training = ranks and self._stack.enter_context(_auto_resume.join(self._facts(), ranks))
         if not training:
             self._load(*arguments, **options)

@@ -5,16 +5,12 @@ docs/development/adr/0090-auto-resume.md explains the design.
 
 from __future__ import annotations
 
-import json
 import os
 import pickle
-import re
 import shutil
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
@@ -27,9 +23,11 @@ from . import (
     _require_session,
     checkpoint,
 )
-from ._best_model import distribute, process_group, values_of_all_ranks
+from ._auto_record import MIN_INTERVAL_SECONDS, Facts, Record, continues, describe_difference
+from ._auto_support import notify, refuse
+from ._best_model import distribute, values_of_all_ranks
 from ._callbacks import BEST_PIN
-from ._connection import Connection, Refused
+from ._connection import Refused
 from ._description import read_description
 from ._diagnosis import describe
 from ._identity import portable_path
@@ -37,44 +35,10 @@ from ._ranks import Ranks
 
 FOLDER_VARIABLE = "MUSTER_CHECKPOINT_FOLDER"
 EVERY_VARIABLE = "MUSTER_CHECKPOINT_EVERY"
-_RECORD_FILE = "auto-resume.json"
 _KEEP = 2
 # Saving then takes 0.4 % of the time, unless that would risk more than the longest interval.
 _INTERVAL_PER_PAUSE = 250
-_MIN_INTERVAL_SECONDS = 2.0
 _MAX_INTERVAL_SECONDS = 1800.0
-_MAX_NOTICE_CHARS = 200
-
-
-@dataclass(frozen=True)
-class Facts:
-    """What tells a training from the others of its process. All but `folder` are digests."""
-
-    model: str
-    data: str
-    settings: str
-    folder: str
-
-
-@dataclass
-class Record:
-    """What each checkpoint says about its training."""
-
-    facts: Facts
-    call: int
-    """How many trainings the process had begun before."""
-    is_finished: bool = False
-    interval: float = _MIN_INTERVAL_SECONDS
-    best_name: str = ""
-    """The name of the script's best model, of which `best_copy` is the pinned copy."""
-    best_copy: str = ""
-
-    @staticmethod
-    def load(resume: Checkpoint) -> Record | None:
-        if not resume.path(_RECORD_FILE).exists():
-            return None
-        fields = json.loads(resume.path(_RECORD_FILE).read_bytes())
-        return Record(**{**fields, "facts": Facts(**fields["facts"])})
 
 
 class _SaveFailed(Exception):
@@ -88,7 +52,6 @@ class _Process:
     joins = 0
     first_number = 0
     is_training = False
-    notices: frozenset[str] = frozenset()
 
 
 class Training:
@@ -119,10 +82,10 @@ class Training:
                 self._adapt_interval(time.monotonic() - started)
                 self.record.is_finished = is_finished
                 if self._session.ranks.rank == 0:
-                    new.path(_RECORD_FILE).write_text(json.dumps(asdict(self.record)))
+                    self.record.save(new)
         except _SaveFailed as failure:
             # The script must not fail because of a save that it did not ask for.
-            _notify(f"--auto-resume could not save, and the training goes on: {failure}")
+            notify(f"--auto-resume could not save, and the training goes on: {failure}")
             self.record.interval = min(2 * self.record.interval, _MAX_INTERVAL_SECONDS)
             self._set_interval()
 
@@ -173,7 +136,7 @@ class Training:
         # Any one save may have met a busy disk, so the shorter of the last two counts.
         interval = _INTERVAL_PER_PAUSE * min(pause, self._pause or pause)
         self._pause = pause
-        self.record.interval = min(max(interval, _MIN_INTERVAL_SECONDS), _MAX_INTERVAL_SECONDS)
+        self.record.interval = min(max(interval, MIN_INTERVAL_SECONDS), _MAX_INTERVAL_SECONDS)
         self._set_interval()
 
     def _set_interval(self) -> None:
@@ -209,7 +172,7 @@ def join(facts: Facts, ranks: Ranks) -> Iterator[Training | None]:
 def _find(own: Record, ranks: Ranks) -> Training | None:
     """Tries the job's trainings in order, because a script may skip those that have finished."""
     folder = os.environ.get(FOLDER_VARIABLE) or "checkpoints"
-    every = _fixed_interval() or _MIN_INTERVAL_SECONDS
+    every = _fixed_interval() or MIN_INTERVAL_SECONDS
     others: list[str] = []
     while True:
         # The coordinator tells a job's programs apart, so the first training needs no name.
@@ -230,13 +193,13 @@ def _find(own: Record, ranks: Ranks) -> Training | None:
 
         saved = Record.load(resume)
         has_other_command, has_ended = _compare_programs(resume, session.selection.identity)
-        is_continued = saved and _continues(own, saved, has_other_command, has_ended)
+        is_continued = saved and continues(own, saved, has_other_command, has_ended)
         if values_of_all_ranks(is_continued)[0] and saved:
             which = f"training {own.call + 1} of this process" if own.call else "the training"
             note = " (its earlier end)" if saved.is_finished else ""
             ranks.warn(f"{which} continues after step {resume.step}{note}")
             return Training(resume, Record(**{**vars(saved), "facts": own.facts, "call": own.call}))
-        others.append(f"{resume.folder.parent.name} {_describe_difference(own, saved)}")
+        others.append(f"{resume.folder.parent.name} {describe_difference(own, saved)}")
 
 
 def _compare_programs(resume: Checkpoint, identity: dict[str, Any]) -> tuple[bool, bool]:
@@ -246,78 +209,6 @@ def _compare_programs(resume: Checkpoint, identity: dict[str, Any]) -> tuple[boo
         return False, False
     has_other_command = description["training"]["commandDigest"] != identity["command_digest"]
     return has_other_command, description.get("finished", False)
-
-
-def _continues(own: Record, saved: Record, has_other_command: bool, has_ended: bool) -> bool:
-    """Facts may differ between starts, for example with a timestamp or a split without a seed.
-
-    That is tolerated only for a training that the script cannot have skipped.
-    """
-    if own.facts == saved.facts:
-        return True
-    may_be_skipped = saved.is_finished and not has_ended
-    if own.call != saved.call or own.facts.model != saved.facts.model or may_be_skipped:
-        return False
-    has_same_folder = own.facts.folder == saved.facts.folder
-    if has_other_command or saved.is_finished:
-        return has_other_command or has_same_folder
-    has_same_settings = own.facts.settings == saved.facts.settings
-    return own.facts.data == saved.facts.data or (has_same_folder and has_same_settings)
-
-
-def _describe_difference(own: Record, saved: Record | None) -> str:
-    if not saved:
-        return "was saved without --auto-resume"
-    names = [name for name, value in vars(own.facts).items() if value != getattr(saved.facts, name)]
-    return f"differs in its {' and '.join(names)}"
-
-
-def find_ranks(rank: int, size: int, local_rank: int) -> Ranks | None:
-    """Checks the framework's view against the job's: all processes have to train together."""
-    given = Ranks.from_environment()
-    replicas = int(os.environ["MUSTER_GANG_SIZE"])
-    group = process_group()
-    if group and group.get_world_size() != size:
-        refuse("only some of the job's processes take part in it")
-        return None
-    if given.size == size:
-        return given
-    # The framework has started the other processes of each replica itself.
-    if given.local_size == 1 and size % replicas == 0:
-        return Ranks(rank, size, local_rank, size // replicas)
-    refuse(f"the job has {given.size} processes, but this training has {size}")
-    return None
-
-
-def is_supported(name: str, version: str, oldest: tuple[int, int], needs: dict[Any, str]) -> bool:
-    """`needs` has the private attributes that are used, separated by spaces, for each object."""
-    numbers = tuple(int(number) for number in re.findall(r"\d+", version)[:2])
-    missing = [
-        it for owner, names in needs.items() for it in names.split() if not hasattr(owner, it)
-    ]
-    if numbers < oldest:
-        refuse(f"{name} {version} is older than {oldest[0]}.{oldest[1]}")
-    elif missing:
-        refuse(f"{name} {version} is not supported, because it has no `{missing[0]}`")
-    return numbers >= oldest and not missing
-
-
-def refuse(reason: str) -> None:
-    """The training goes on without checkpoints."""
-    _notify(f"--auto-resume does not save this training: {reason}")
-
-
-def _notify(text: str) -> None:
-    """Prints a warning once, and makes it an event of the job."""
-    if text in _Process.notices or os.environ.get("LOCAL_RANK", "0") not in ("0", "-1"):
-        return
-    _Process.notices |= {text}
-    sys.stderr.write(f"muster: {text}\n")
-    with suppress(Error, OSError):
-        connection = Connection(os.environ["MUSTER_SOCKET"])
-        connection.send({"observe": {}})
-        connection.send({"failure": text[:_MAX_NOTICE_CHARS]})
-        connection.close()
 
 
 def portable(path: str) -> str:

@@ -15,8 +15,9 @@ import torch
 import transformers
 from transformers.trainer_callback import TrainerCallback
 
-from . import Error, _auto_resume, _fingerprint, _trainer_snapshot
-from ._auto_resume import Facts, Training, portable
+from . import Error, _auto_resume, _auto_support, _fingerprint, _trainer_snapshot
+from ._auto_record import Facts
+from ._auto_resume import Training, portable
 from ._best_model import distribute, values_of_all_ranks
 from ._callbacks import capture_random_state, exit_if_stopping, restore_random_state
 from ._gradient_order import GradientOrder
@@ -57,7 +58,7 @@ def attach(module: Any) -> None:
 
 def _join(trainer: Any, stack: ExitStack) -> Training | None:
     args = trainer.args
-    ranks = _auto_resume.find_ranks(args.process_index, args.world_size, args.local_process_index)
+    ranks = _auto_support.find_ranks(args.process_index, args.world_size, args.local_process_index)
     if not ranks:
         return None
     return stack.enter_context(_auto_resume.join(_facts(trainer), ranks))
@@ -67,18 +68,18 @@ def _may_attach(trainer: Any, call: inspect.BoundArguments) -> bool:
     if not _auto_resume.may_attach():
         return False
     if call.arguments.get("trial") is not None:
-        _auto_resume.refuse("hyperparameter_search() is not supported; use `muster search`")
+        _auto_support.refuse("hyperparameter_search() is not supported; use `muster search`")
         return False
     is_sharded = any(hasattr(it, "device_mesh") for it in trainer.model.parameters())
     if is_sharded and not trainer.is_fsdp_enabled:
-        _auto_resume.refuse("the Trainer cannot resume a model that it has not sharded itself")
+        _auto_support.refuse("the Trainer cannot resume a model that it has not sharded itself")
         return False
     try:
         getattr(transformers.trainer, "check_torch_load_is_safe", lambda: None)()
     except ValueError:
-        _auto_resume.refuse(f"this Trainer loads no checkpoint with torch {torch.__version__}")
+        _auto_support.refuse(f"this Trainer loads no checkpoint with torch {torch.__version__}")
         return False
-    return _auto_resume.is_supported(
+    return _auto_support.is_supported(
         "transformers", transformers.__version__, _OLDEST_VERSION, {trainer: _METHODS}
     )
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from muster import Error, _auto_resume
-from muster._auto_resume import Facts, Record, _continues
+from muster import Error, _auto_record, _auto_resume, _auto_support
+from muster._auto_record import Facts, Record
 from muster._lightning_files import written_after
 from muster._patches import replaced
 from muster._ranks import Ranks
@@ -17,7 +17,9 @@ FACTS = Facts(model="model", data="data", settings="settings", folder="out")
 
 def continues(changes, *, call=0, is_finished=False, has_other_command=False, has_ended=False):
     own = Record(replace(FACTS, **dict.fromkeys(changes.split(), "other")), call=0)
-    return _continues(own, Record(FACTS, call, is_finished), has_other_command, has_ended)
+    return _auto_record.continues(
+        own, Record(FACTS, call, is_finished), has_other_command, has_ended
+    )
 
 
 def test_an_interrupted_training_continues_with_a_timestamp_or_a_split_without_a_seed():
@@ -52,12 +54,12 @@ def test_all_processes_of_the_job_have_to_train_together(
     monkeypatch, replicas, processes, size, expected
 ):
     refusals = []
-    monkeypatch.setattr(_auto_resume, "refuse", refusals.append)
+    monkeypatch.setattr(_auto_support, "refuse", refusals.append)
     variables = {"RANK": 0, "LOCAL_RANK": 0, "LOCAL_WORLD_SIZE": processes}
     variables |= {"WORLD_SIZE": replicas * processes, "MUSTER_GANG_SIZE": replicas}
     for name, value in variables.items():
         monkeypatch.setenv(name, str(value))
-    assert _auto_resume.find_ranks(0, size, 0) == expected
+    assert _auto_support.find_ranks(0, size, 0) == expected
     assert len(refusals) == (expected is None)
 
 
@@ -67,8 +69,8 @@ def test_all_processes_of_the_job_have_to_train_together(
 )
 def test_an_unsupported_version_is_refused(monkeypatch, version, needs, is_supported):
     refusals = []
-    monkeypatch.setattr(_auto_resume, "refuse", refusals.append)
-    assert _auto_resume.is_supported("library", version, (4, 46), {"": needs}) == is_supported
+    monkeypatch.setattr(_auto_support, "refuse", refusals.append)
+    assert _auto_support.is_supported("library", version, (4, 46), {"": needs}) == is_supported
     assert len(refusals) == (not is_supported)
 
 

@@ -30,12 +30,14 @@ macro_rules! sources {
 }
 
 const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 44] = sources![
+const MODULE_SOURCES: [(&str, &str); 46] = sources![
     "muster":
     "__init__.py",
     "_addresses.py",
     "_auto_lightning.py",
+    "_auto_record.py",
     "_auto_resume.py",
+    "_auto_support.py",
     "_auto_trainer.py",
     "_background.py",
     "_best_model.py",
