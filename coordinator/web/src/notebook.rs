@@ -85,7 +85,7 @@ fn render_row(
         "phase": phase,
         "detail": status.message.lines().next()
             .map(truncate_text),
-        "isStopped": is_stopped(&notebook),
+        "isStopped": is_stopped(notebook),
         "node": status.node,
         "image": container["image"],
         "requestedGpus": GpuVendor::ALL.iter()
