@@ -293,7 +293,7 @@ fn an_init_container_of_the_launcher_reads_the_hosts_and_logs_in() {
 fn a_job_does_not_succeed_after_open_mpi_5_has_lost_a_daemon() {
     environment_with(OPEN_MPI_5);
     let Some(machine) = Machine::up(Setting::Root) else { return };
-    // On a busy machine, Open MPI 5 can miss the end of ranks that exit as soon as they start.
+    // On a busy machine, Open MPI 5 may hang if its ranks exit as soon as they start.
     let rank = "[ $MUSTER_GENERATION = 2 ] && exec sleep 1; \
                 [ $MUSTER_ROLE_INDEX = 0 ] || kill -9 $PPID; exec sleep 600";
     let script = format!("mpirun sh -c '{rank}'");
