@@ -49,6 +49,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
 /// The crates that may depend on other crates of their own layer. Each may depend on the crates
 /// listed before it, and on crates that are not listed.
 const SAME_LAYER_ORDER: &[&str] = &[
+    "muster-model",
     "muster-health",
     "muster-kinds",
     "muster-operator-core",

@@ -67,8 +67,6 @@ pub mod routes;
 pub mod run_record;
 pub mod run_summary;
 mod scheduling;
-mod secret_name;
-pub mod secrets;
 mod security;
 mod seeded;
 pub mod sequence;
@@ -143,6 +141,7 @@ pub use mounts::{
     AddressMount, MOUNTED_DIGESTS, MOUNTS_VARIABLE, MountError, OutputsPeer, OutputsSource,
     RELATIVE_TARGET,
 };
+pub use muster_secrets::{self as secrets, matches_any_pattern, may_be_secret, names_a_secret};
 pub use names::{
     JobKey, JobKind, JobName, NameError, Namespace, NodeName, RunNumber, is_dns1035_label,
     is_dns1123_subdomain,
@@ -172,7 +171,6 @@ pub use restart::{
     AUTO_RESUME_VARIABLE, PatternScope, RestartArguments, SetAside, UnfinishedQuote, matches_name,
 };
 pub use scheduling::{ArrayPolicy, SchedulingPolicy, TopologyRequest};
-pub use secret_name::{matches_any_pattern, may_be_secret, names_a_secret};
 pub use security::SecurityContext;
 #[cfg(debug_assertions)]
 pub use seeded::seed_bug;

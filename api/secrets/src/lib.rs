@@ -4,9 +4,11 @@
 //! A value is a secret because of its name, because it has the form of an access token, or because
 //! it looks random and follows the mention of a secret on its line.
 
+mod names;
+
 use std::ops::Range;
 
-use crate::secret_name::{may_be_secret, names_a_secret};
+pub use names::{matches_any_pattern, may_be_secret, names_a_secret};
 
 /// Any literal value of a name with one of these endings is a secret.
 const SECRET_ENDINGS: [&str; 12] = [
