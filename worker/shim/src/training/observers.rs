@@ -327,7 +327,9 @@ mod tests {
         let mut observers = Observers::default();
         send(&mut observers, Some(pid), &json!({"signals": {}}));
 
-        let mut now = Instant::now();
+        // Times count from the first examination, which may already find the place.
+        let mut now = Instant::now() + WORK_WINDOW;
+        observers.report(now, READER);
         let health = until("its place is known", || {
             now += WORK_WINDOW;
             observers.report(now, READER).pop().filter(|health| health.signals.place.is_some())
