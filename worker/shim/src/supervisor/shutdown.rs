@@ -202,8 +202,8 @@ mod tests {
     use super::Replica::{Ended, Idle, Running, Saving};
     use super::*;
 
-    const LONG: Millis = Millis(30_000);
-    const SHORT: Millis = Millis(4_000);
+    const LONG_GRACE: Millis = Millis(30_000);
+    const SHORT_GRACE: Millis = Millis(4_000);
     const LEAD: Event = SignalLead(Some(Millis(10_000)));
 
     /// Plays one event a second, and returns the seconds of each SIGTERM and each SIGKILL. The
@@ -230,20 +230,20 @@ mod tests {
     #[test]
     fn signals_are_sent_on_time() {
         let cases: [(&[Event], _, _, &[usize], _); 12] = [
-            (&[Order(LONG, Running)], 0, 0, &[0], 30),
+            (&[Order(LONG_GRACE, Running)], 0, 0, &[0], 30),
             (&[Order(Millis(0), Saving)], 99, 0, &[], 0),
-            (&[Order(LONG, Running), Order(SHORT, Ended)], 0, 0, &[0, 1], 5),
+            (&[Order(LONG_GRACE, Running), Order(SHORT_GRACE, Ended)], 0, 0, &[0, 1], 5),
             // A checkpoint that is saved, uploaded, never begun, or never finished.
-            (&[Order(LONG, Saving)], 5, 5, &[7], 30),
-            (&[Order(LONG, Saving)], 5, 20, &[20], 30),
-            (&[Order(LONG, Saving)], 99, 0, &[15], 30),
-            (&[Order(LONG, Saving)], 99, 99, &[], 30),
-            (&[Order(LONG, Saving), Order(SHORT, Idle)], 99, 0, &[3], 5),
-            (&[Order(LONG, Saving), Stop(SHORT, Idle)], 99, 99, &[1], 5),
+            (&[Order(LONG_GRACE, Saving)], 5, 5, &[7], 30),
+            (&[Order(LONG_GRACE, Saving)], 5, 20, &[20], 30),
+            (&[Order(LONG_GRACE, Saving)], 99, 0, &[15], 30),
+            (&[Order(LONG_GRACE, Saving)], 99, 99, &[], 30),
+            (&[Order(LONG_GRACE, Saving), Order(SHORT_GRACE, Idle)], 99, 0, &[3], 5),
+            (&[Order(LONG_GRACE, Saving), Stop(SHORT_GRACE, Idle)], 99, 99, &[1], 5),
             // A preemption's signal, which may be withdrawn, and which a checkpoint replaces.
-            (&[LEAD, Order(LONG, Running)], 0, 0, &[11], 31),
-            (&[LEAD, Order(LONG, Running), SignalLead(None)], 0, 0, &[3], 31),
-            (&[LEAD, Order(LONG, Saving)], 4, 0, &[6], 31),
+            (&[LEAD, Order(LONG_GRACE, Running)], 0, 0, &[11], 31),
+            (&[LEAD, Order(LONG_GRACE, Running), SignalLead(None)], 0, 0, &[3], 31),
+            (&[LEAD, Order(LONG_GRACE, Saving)], 4, 0, &[6], 31),
         ];
         for (events, saved, idle, terminated, killed) in cases {
             assert_eq!(
@@ -262,7 +262,8 @@ mod tests {
             (seed >> 33) as usize % limit
         };
         for _ in 0..2_000 {
-            let mut events = vec![SignalLead([None, Some(SHORT), Some(LONG)][below(3)])];
+            let mut events =
+                vec![SignalLead([None, Some(SHORT_GRACE), Some(LONG_GRACE)][below(3)])];
             let mut deadline = usize::MAX;
             for second in 1..5 {
                 let grace = below(40);
