@@ -40,16 +40,14 @@ impl Leader {
         self.commit(Body::AnnounceMember(member));
         for node in 0..ranks / RANKS_PER_NODE {
             self.commit(Body::RegisterNode(RegisterNode {
-                name: NodeName::new(format!("gpu{node}")).expect("a name"),
-                address: "127.0.0.1".into(),
-                capacity: Resources::new().with("cpu", u64::from(RANKS_PER_NODE) * 1000),
                 labels: [].into(),
                 version: version.into(),
                 agent: node.to_string(),
-                cut_off: None,
-                peer_address: String::new(),
-                watch_address: None,
-                members: Vec::new(),
+                ..RegisterNode::new(
+                    NodeName::new(format!("gpu{node}")).expect("a name"),
+                    "127.0.0.1".into(),
+                    Resources::new().with("cpu", u64::from(RANKS_PER_NODE) * 1000),
+                )
             }));
         }
 
@@ -115,18 +113,7 @@ fn job(ranks: u32) -> CreateJob {
     };
     let admission = Resource::of_manifest(&manifest).expect("a job").admit(&manifest, &context);
     let Ok(Admission::Job(admitted)) = admission else { panic!("the job is refused") };
-    CreateJob {
-        key: admitted.key,
-        uid: Uid("train".into()),
-        manifest: manifest.to_string(),
-        managed: String::new(),
-        gang: admitted.gang,
-        submit_dir: None,
-        external: false,
-        held: false,
-        warnings: Vec::new(),
-        owner: None,
-    }
+    CreateJob::new(admitted.key, Uid("train".into()), manifest.to_string(), admitted.gang)
 }
 
 /// Returns the report of a rank of DDP that trains, or has waited in a collective for 20 s.

@@ -232,57 +232,44 @@ fn build_request(op: &Op, ticket: Ticket) -> Ask {
     let request = Some(request_id(ticket.client, op.number));
     // The manifest identifies the request that made a change.
     let manifest = format!("{}/{}", ticket.client, op.number);
-    let body = match op.what.clone() {
-        Operation::Read(key) | Operation::Suspend(key, _, None) => return Ask::Read(Some(key)),
-        Operation::Create(key, gang) => Body::Apply(vec![Apply::Create(Box::new(CreateJob {
-            key,
-            uid: Uid(format!("{manifest}/{}", ticket.attempt)),
-            manifest,
-            managed: String::new(),
-            gang: *gang,
-            submit_dir: None,
-            external: false,
-            held: false,
-            warnings: Vec::new(),
-            owner: None,
-        }))]),
-        Operation::Delete(key) => {
-            Body::DeleteJob(DeleteJob { key, uid: None, unchanged_since: None, grace: None })
-        }
-        Operation::Suspend(key, _, Some((based_on, gang))) => {
-            let reopens = !gang.run_policy.suspend;
-            let gang = *gang;
-            let update = UpdateJob {
-                key,
-                based_on,
-                manifest,
-                managed: None,
-                gang,
-                spec_changed: true,
-                // Resuming also continues a job that has ended, from its checkpoints.
-                reopens,
-                held: false,
-                owner: None,
-            };
-            Body::Apply(vec![Apply::Update(Box::new(update))])
-        }
-        Operation::AddMember(address) => {
-            Body::AddMember(AddMember { address, version: env!("CARGO_PKG_VERSION").into() })
-        }
-        Operation::RemoveMember(id) => Body::RemoveMember(RemoveMember { id }),
-        Operation::RemoveNode(name) => Body::RemoveNode(RemoveNode { name }),
-        Operation::Configure => {
-            let objects = queues::configuration().into_iter();
-            Body::Apply(objects.map(|object| Apply::PutObject(Box::new(object))).collect())
-        }
-        Operation::Series(key) => Body::PutObject(controlling::put(key, manifest)),
-        Operation::EndSeries(key) => Body::DeleteObject(DeleteObject {
-            key,
-            uid: None,
-            unchanged_since: None,
-            released: false,
-        }),
-    };
+    let body =
+        match op.what.clone() {
+            Operation::Read(key) | Operation::Suspend(key, _, None) => return Ask::Read(Some(key)),
+            Operation::Create(key, gang) => Body::Apply(vec![Apply::Create(Box::new(
+                CreateJob::new(key, Uid(format!("{manifest}/{}", ticket.attempt)), manifest, *gang),
+            ))]),
+            Operation::Delete(key) => {
+                Body::DeleteJob(DeleteJob { key, uid: None, unchanged_since: None, grace: None })
+            }
+            Operation::Suspend(key, _, Some((based_on, gang))) => {
+                let reopens = !gang.run_policy.suspend;
+                let gang = *gang;
+                let update = UpdateJob {
+                    key,
+                    based_on,
+                    manifest,
+                    managed: None,
+                    gang,
+                    spec_changed: true,
+                    // Resuming also continues a job that has ended, from its checkpoints.
+                    reopens,
+                    held: false,
+                    owner: None,
+                };
+                Body::Apply(vec![Apply::Update(Box::new(update))])
+            }
+            Operation::AddMember(address) => {
+                Body::AddMember(AddMember { address, version: env!("CARGO_PKG_VERSION").into() })
+            }
+            Operation::RemoveMember(id) => Body::RemoveMember(RemoveMember { id }),
+            Operation::RemoveNode(name) => Body::RemoveNode(RemoveNode { name }),
+            Operation::Configure => {
+                let objects = queues::configuration().into_iter();
+                Body::Apply(objects.map(|object| Apply::PutObject(Box::new(object))).collect())
+            }
+            Operation::Series(key) => Body::PutObject(controlling::put(key, manifest)),
+            Operation::EndSeries(key) => Body::DeleteObject(DeleteObject::new(key)),
+        };
 
     Ask::Command { request, body: Box::new(body) }
 }

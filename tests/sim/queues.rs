@@ -15,19 +15,11 @@ pub(crate) const BORROWING_LIMIT: u64 = 2;
 const PRIORITY_CLASSES: [(&str, i32); 2] = [("high", 100), ("low", -100)];
 
 fn object(resource: &str, namespace: &str, name: &str, fields: &str) -> PutObject {
-    PutObject {
-        key: ObjectKey {
-            resource: resource.into(),
-            namespace: namespace.into(),
-            name: name.into(),
-        },
-        based_on: None,
-        uid: Uid(format!("{resource}/{name}")),
-        json: format!(r#"{{"metadata": {{"name": "{name}"}}, {fields}}}"#),
-        held: false,
-        quota: None,
-        owner: None,
-    }
+    PutObject::new(
+        ObjectKey { resource: resource.into(), namespace: namespace.into(), name: name.into() },
+        Uid(format!("{resource}/{name}")),
+        format!(r#"{{"metadata": {{"name": "{name}"}}, {fields}}}"#),
+    )
 }
 
 /// The objects that the operator creates.

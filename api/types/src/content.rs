@@ -91,6 +91,8 @@ pub enum MissingRef {
         /// The id of the encryption key.
         encryption_key: String,
     },
+    /// An object that does not parse. Even an optional reference waits for it.
+    Malformed(crate::UnreadableManifest),
     /// The objects are too large.
     #[serde(rename = "Room")]
     TooLarge {
@@ -162,6 +164,7 @@ impl fmt::Display for MissingRef {
                 "{source} in namespace {namespace} cannot be read, because its encryption key \
                  {encryption_key} is missing; put the key back, or create the Secret again"
             ),
+            Self::Malformed(error) => write!(f, "{error}"),
             Self::TooLarge { bytes, limit } => write!(
                 f,
                 "its ConfigMaps and Secrets have {bytes} bytes in total, and {limit} are allowed; \

@@ -12,6 +12,7 @@ use crate::field_error::FieldError;
 use crate::ids::{MemberId, ObjectKey};
 use crate::names::{JobKey, NodeName};
 use crate::person::PersonFault;
+use crate::unreadable::UnreadableManifest;
 
 /// Why a command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +114,8 @@ pub enum Reason {
     ObjectExists { object: ObjectKey },
     /// There is no such object.
     ObjectNotFound { object: ObjectKey },
+    /// The command depends on a manifest that does not parse.
+    Unreadable(UnreadableManifest),
     /// The leader lacks the key that a Secret is encrypted with.
     SecretUnreadable { object: ObjectKey, key: String },
     /// A manifest was derived from a Secret whose key was missing, and so lacks its values.
@@ -156,11 +159,18 @@ impl From<PersonFault> for Reason {
     }
 }
 
+impl From<UnreadableManifest> for Reason {
+    fn from(error: UnreadableManifest) -> Self {
+        Self::Unreadable(error)
+    }
+}
+
 impl Reason {
     /// The code of this reason.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Invalid { .. } => ErrorCode::INVALID_MANIFEST,
+            Self::Unreadable(_) => ErrorCode::UNREADABLE_MANIFEST,
             Self::AlreadyExists { .. } => ErrorCode::ALREADY_EXISTS,
             Self::JobNotFound { .. } | Self::NodeNotFound { .. } => ErrorCode::NOT_FOUND,
             Self::Immutable { .. } => ErrorCode::IMMUTABLE_FIELD,
@@ -320,6 +330,7 @@ impl fmt::Display for Reason {
                 write!(f, "{object} already exists; change it, or choose another name")
             }
             Self::ObjectNotFound { object } => write!(f, "{object} not found"),
+            Self::Unreadable(error) => write!(f, "{error}"),
             Self::SecretUnreadable { object, key } => write!(
                 f,
                 "{object} cannot be read, because its encryption key {key} is missing; put the \

@@ -2,8 +2,10 @@
 
 use std::fmt::Display;
 
+use serde::{Deserialize, Serialize};
+
 /// A manifest is stored, but this version cannot parse it.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error(
     "the manifest of {object} cannot be read: {cause}; if a newer version of Muster wrote it, \
      upgrade to that version, and otherwise delete the object"

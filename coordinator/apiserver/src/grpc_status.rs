@@ -82,6 +82,7 @@ fn grpc_code(reason: &Reason) -> Code {
         | Reason::NodeInUse { .. }
         | Reason::NodeNotCordoned { .. }
         | Reason::DataRefused { .. }
+        | Reason::Unreadable(_)
         | Reason::SecretUnreadable { .. }
         | Reason::CopyOfUnreadableSecret { .. }
         | Reason::RestartForbidden { .. }

@@ -29,6 +29,8 @@ pub(crate) enum AdmissionError {
     ForeignFolder { digits: String },
     #[error(transparent)]
     Mount(#[from] crate::MountRefusal),
+    #[error(transparent)]
+    Unreadable(#[from] muster_kinds::UnreadableStatus),
 }
 
 /// Formats a rejection for the message of a status.

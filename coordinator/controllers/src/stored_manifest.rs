@@ -20,7 +20,7 @@ pub fn find_manifest(state: &State, key: &ObjectKey) -> Result<Option<Value>, Un
 /// # Errors
 /// It does not parse.
 pub fn job_manifest(job: &Job) -> Result<Value, UnreadableManifest> {
-    serde_json::from_str(&job.manifest).map_err(|error| UnreadableManifest::new(&job.key, error))
+    job.manifest()
 }
 
 /// Returns what is shown in place of an unreadable manifest, so that a list stays usable and the

@@ -103,6 +103,9 @@ fn start_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus) -> Step {
     }
     match build_job(view, spec) {
         Ok(job) => Step { create: vec![job], ..status::running(status, view.now) },
+        Err(AdmissionError::Unreadable(error)) => {
+            status::refused(status, &error.to_string(), view.now)
+        }
         Err(error) => status::failed(
             status,
             &Match { reason: "InvalidJob".into(), message: error.to_string() },
@@ -129,7 +132,7 @@ fn build_job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, AdmissionEr
             container.env.push(EnvVar { name: TRIAL_VARIABLE.into(), source });
         }
     }
-    folder::attach(view, spec, &mut admitted.gang);
+    folder::attach(view, spec, &mut admitted.gang)?;
     if let Some(metrics) = metrics::metrics_spec(spec, &admitted) {
         metrics::add_collector(view, spec, &mut admitted.gang, metrics.rank)?;
         admitted.gang.measure(metrics, &admitted.key.namespace);
@@ -208,7 +211,8 @@ fn needs_end(condition: &str) -> bool {
 /// Returns whether a trial that ends keeps its job, and with it the log and the checkpoints. The
 /// experiment deletes the job of a trial with a result later.
 fn keeps_job(view: &View<'_>, spec: &TrialSpec, has_failed: bool) -> bool {
-    if spec.retain_run || !has_failed && folder::path(view).is_some() {
+    // An unreadable experiment may have a folder.
+    if spec.retain_run || !has_failed && folder::path(view) != Ok(None) {
         return true;
     }
     // Finished jobs count against such a quota, and could keep later trials from starting.

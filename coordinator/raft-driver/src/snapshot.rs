@@ -142,7 +142,6 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
 
     use muster_model::{NodeName, Resources, Timestamp};
     use muster_state::{Body, Command, Policy, RegisterNode, decide};
@@ -153,16 +152,12 @@ mod tests {
         let mut state = State::new();
         for (index, name) in (5..).zip(["a", "b", "c"]) {
             let body = Body::RegisterNode(RegisterNode {
-                name: NodeName::new(name).unwrap(),
-                address: "10.0.0.1".into(),
-                capacity: Resources::new().with("cpu", 4000),
-                labels: BTreeMap::new(),
                 version: "0".into(),
-                agent: String::new(),
-                cut_off: None,
-                peer_address: String::new(),
-                watch_address: None,
-                members: Vec::new(),
+                ..RegisterNode::new(
+                    NodeName::new(name).unwrap(),
+                    "10.0.0.1".into(),
+                    Resources::new().with("cpu", 4000),
+                )
             });
             let command = Command { request: None, at: Timestamp(index), body };
             let decision = decide(&state, &Policy::default(), &command);

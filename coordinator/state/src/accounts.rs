@@ -95,7 +95,8 @@ impl State {
 
     fn run_as(&self, namespace: &Namespace) -> Option<RunAs> {
         let object = self.tables().objects.get(&cluster_key("namespaces", namespace.as_str()))?;
-        let manifest: Value = serde_json::from_str(&object.json).ok()?;
+        // An unreadable namespace grants no other account.
+        let manifest: Value = object.manifest(namespace).ok()?;
         RunAs::named(muster_model::annotations::of_manifest(&manifest).get(RUN_AS)?)
     }
 

@@ -15,7 +15,6 @@ use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 use muster_model::{Event, EventId, GangPhase, JobId, JobKey, JobPhase, Timestamp, Uid};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::change::{Change, Write};
 use crate::codec;
@@ -44,7 +43,7 @@ pub struct ArchivedJob {
 }
 
 impl ArchivedJob {
-    /// Packs a job. Returns `None` unless [`State::may_archive`] holds.
+    /// Packs a job. Returns `None` unless [`State::may_archive`] holds and its labels can be read.
     pub(crate) fn pack(state: &State, id: JobId) -> Option<Self> {
         let tables = state.tables();
         let job = tables.jobs.row(&id)?;
@@ -73,7 +72,8 @@ impl ArchivedJob {
 
         let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(&codec::encode(&rows)).ok()?;
-        let manifest: Value = serde_json::from_str(&job.value.manifest).unwrap_or_default();
+        // Without its labels, the job would match every negated selector.
+        let manifest = job.value.manifest().ok()?;
         let labels = &manifest["metadata"]["labels"];
         Some(Self {
             key: job.value.key.clone(),

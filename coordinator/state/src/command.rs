@@ -1,6 +1,8 @@
 //! Commands, the only inputs of the state machine. They carry the current time and any random
 //! values.
 
+mod constructors;
+
 use std::collections::BTreeMap;
 use std::fmt;
 

@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::{Content, Datum, MissingRef, ObjectKey, Reference, SourceKind, SourceRef};
+use muster_model::{
+    Content, Datum, MissingRef, ObjectKey, Reference, SourceKind, SourceRef, UnreadableManifest,
+};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use crate::record::{Job, Object};
 
@@ -16,45 +17,32 @@ use crate::record::{Job, Object};
 const MAX_TOTAL_BYTES: usize = 4 << 20;
 
 /// Caches the entry keys of each object. `None` means that the object does not exist.
-pub(crate) type KeyCache = BTreeMap<ObjectKey, Option<BTreeSet<String>>>;
+pub(crate) type KeyCache =
+    BTreeMap<ObjectKey, Option<Result<BTreeSet<String>, UnreadableManifest>>>;
 
 /// The entries of a ConfigMap or a Secret in JSON.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Entries<V> {
-    data: Option<BTreeMap<String, Option<V>>>,
-    binary_data: Option<BTreeMap<String, Option<V>>>,
+struct Entries {
+    data: Option<BTreeMap<String, Option<String>>>,
+    binary_data: Option<BTreeMap<String, Option<String>>>,
 }
 
-impl<V> Entries<V> {
-    /// Returns the entries of `data` and of `binaryData`.
-    fn parse<'j>(object: &'j Object) -> [BTreeMap<String, V>; 2]
-    where
-        V: Deserialize<'j>,
-    {
-        let set = |map: Option<BTreeMap<String, Option<V>>>| {
-            let entries = map.into_iter().flatten();
-            entries.filter_map(|(key, value)| Some((key, value?))).collect()
-        };
-        // The API server has validated the object.
-        let found: Option<Self> = serde_json::from_str(&object.json).ok();
-        found.map_or_else(Default::default, |found| [set(found.data), set(found.binary_data)])
-    }
-}
-
-fn keys(object: &Object) -> BTreeSet<String> {
-    Entries::<IgnoredAny>::parse(object).into_iter().flat_map(BTreeMap::into_keys).collect()
-}
-
-fn read(source: &SourceRef, object: &Object) -> Content {
-    let [data, binary] = Entries::<String>::parse(object);
+fn read(source: &SourceRef, object: &Object) -> Result<Content, UnreadableManifest> {
+    let Entries { data, binary_data } = object.manifest(source)?;
+    let [data, binary] = [data, binary_data]
+        .map(|map| map.into_iter().flatten().filter_map(|(key, value)| Some((key, value?))));
     let to_datum = match source.kind {
         SourceKind::Secret => Datum::Base64,
         SourceKind::ConfigMap | SourceKind::PersistentVolumeClaim => Datum::Text,
     };
-    let data = data.into_iter().map(|(key, value)| (key, to_datum(value)));
-    let binary = binary.into_iter().map(|(key, value)| (key, Datum::Base64(value)));
-    Content { source: source.clone(), entries: data.chain(binary).collect() }
+    let data = data.map(|(key, value)| (key, to_datum(value)));
+    let binary = binary.map(|(key, value)| (key, Datum::Base64(value)));
+    Ok(Content { source: source.clone(), entries: data.chain(binary).collect() })
+}
+
+fn keys(source: &SourceRef, object: &Object) -> Result<BTreeSet<String>, UnreadableManifest> {
+    Ok(read(source, object)?.entries.into_keys().collect())
 }
 
 /// Groups the references of a job's pods by object.
@@ -86,15 +74,20 @@ pub(crate) fn missing_refs<'s>(
         }
 
         let required = || references.iter().filter(|reference| !reference.optional);
-        let keys = key_cache.entry(key).or_insert_with(|| found.map(keys));
+        let keys = key_cache.entry(key).or_insert_with(|| found.map(|it| keys(&source, it)));
         let namespace = namespace.clone();
-
-        let source = source.clone();
-        let Some(keys) = keys else {
-            if required().next().is_some() {
-                missing.push(MissingRef::Object { namespace, source });
+        let keys = match keys {
+            Some(Ok(keys)) => keys,
+            Some(Err(error)) => {
+                missing.push(MissingRef::Malformed(error.clone()));
+                continue;
             }
-            continue;
+            None => {
+                if required().next().is_some() {
+                    missing.push(MissingRef::Object { namespace, source });
+                }
+                continue;
+            }
         };
 
         let wanted: BTreeSet<&String> =
@@ -126,9 +119,11 @@ pub(crate) fn contents<'s>(
         return Err(missing);
     }
     let holds_data = |source: &SourceRef| source.kind != SourceKind::PersistentVolumeClaim;
-    let used = references(job).into_iter().filter(|(source, _)| holds_data(source));
-    let used = used.filter_map(|(source, references)| {
-        read(&source, object(&source.key(&job.key.namespace))?).selected_by(&references)
-    });
-    Ok(used.collect())
+    let mut used = Vec::new();
+    for (source, references) in references(job).iter().filter(|(source, _)| holds_data(source)) {
+        let Some(found) = object(&source.key(&job.key.namespace)) else { continue };
+        let content = read(source, found).map_err(|error| vec![MissingRef::Malformed(error)])?;
+        used.extend(content.selected_by(references));
+    }
+    Ok(used)
 }

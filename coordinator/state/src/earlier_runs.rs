@@ -8,7 +8,6 @@
 //! new job needs it: clients wait for the name to disappear to learn that the ranks have stopped.
 
 use muster_model::{GangPhase, JobId, JobKey, JobPhase, Reason, RunNumber};
-use serde_json::Value;
 
 use crate::command::Accepted;
 use crate::data::DataKey;
@@ -157,7 +156,8 @@ fn release_name(draft: &mut Draft<'_>, mut job: Job) {
     delete_all(draft, &dependents);
 
     job.key.name = job.key.name.with_run(job.run_number());
-    if let Ok(mut manifest) = serde_json::from_str::<Value>(&job.manifest) {
+    // An unreadable manifest stays as it is. Such a job is shown with the name in its key.
+    if let Ok(mut manifest) = job.manifest() {
         manifest["metadata"]["name"] = job.key.name.as_str().into();
         job.manifest = manifest.to_string();
     }

@@ -14,12 +14,13 @@ use muster_model::notification::{
 };
 use muster_model::{
     FieldError, FieldPath, JobId, JobKey, JobPhase, ObjectKey, Problem, Reason, RequiredOutcome,
-    Uid,
+    Severity, Uid, UnreadableManifest,
 };
 use serde_json::{Value, json};
 
 use crate::draft::Draft;
 use crate::level::Feature;
+use crate::manifest::parse;
 use crate::record::Object;
 use crate::state::State;
 
@@ -27,15 +28,15 @@ use crate::state::State;
 const MAX_MESSAGE_CHARS: usize = 2000;
 
 /// Returns the items of a manifest's annotation.
-fn named_in(manifest: &str) -> Vec<String> {
+fn named_in(job: &JobKey, manifest: &str) -> Result<Vec<String>, UnreadableManifest> {
     // Most jobs name no webhook, and are not parsed.
     if !manifest.contains("/notify") {
-        return Vec::new();
+        return Ok(Vec::new());
     }
-    let manifest: Value = serde_json::from_str(manifest).unwrap_or_default();
+    let manifest: Value = parse(manifest, job)?;
     let annotations = of_manifest(&manifest);
     let items = annotations.get(NOTIFY).into_iter().flat_map(|text| text.split(','));
-    items.map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+    Ok(items.map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect())
 }
 
 fn webhook_key(name: &str) -> ObjectKey {
@@ -65,8 +66,8 @@ pub(crate) fn check(
     manifest: &str,
     old_manifest: &str,
 ) -> Result<(), Reason> {
-    let items = named_in(manifest);
-    let old_items = named_in(old_manifest);
+    let items = named_in(job, manifest)?;
+    let old_items = named_in(job, old_manifest)?;
     if items == old_items {
         return Ok(());
     }
@@ -131,7 +132,13 @@ fn notify(
     message: &str,
 ) {
     let job = draft.expect_job(id);
-    let items = named_in(&job.manifest);
+    let items = match named_in(&job.key, &job.manifest) {
+        Ok(items) => items,
+        Err(error) => {
+            let message = format!("No webhook is called, because {error}.");
+            return draft.event(id, Severity::Warning, "NotNotified".into(), message);
+        }
+    };
     if items.is_empty() || !draft.supports(Feature::Notifications) {
         return;
     }

@@ -29,9 +29,10 @@ impl Job {
         variables.any(|variable| variable.name == RESUME_FROM_VARIABLE)
     }
 
+    /// An unreadable manifest does not show that, so the job's files are still set aside.
     fn was_submitted_to_resume(&self) -> bool {
-        let manifest = serde_json::from_str::<serde_json::Value>(&self.manifest);
-        manifest.is_ok_and(|manifest| manifest["metadata"]["annotations"][RESUME].is_string())
+        self.manifest()
+            .is_ok_and(|manifest| manifest["metadata"]["annotations"][RESUME].is_string())
     }
 
     /// Whether any role has arguments for restarts. Even an empty list says that the program

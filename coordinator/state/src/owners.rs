@@ -226,7 +226,7 @@ fn owners_in(json: &str) -> Vec<Uid> {
     if !json.contains("\"ownerReferences\"") {
         return Vec::new();
     }
-    // Admission has already refused objects that do not parse.
+    // `apply()` cannot refuse. An unreadable object has no owners, so it is never collected.
     let owners = serde_json::from_str(json).map(|object: Object| object.metadata.owner_references);
     let mut owners: Vec<Uid> =
         owners.unwrap_or_default().into_iter().map(|owner| owner.uid).collect();

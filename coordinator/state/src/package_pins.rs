@@ -31,7 +31,13 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, found: &PackageP
         && cuda::concurrent_gpu_replicas(draft, id.job) > 1;
 
     for (key, own) in found {
-        let mut pins = draft.package_pins(id.job).unwrap_or_default();
+        let mut pins = match draft.package_pins(id.job) {
+            Ok(pins) => pins,
+            Err(error) => {
+                let message = format!("{rank} may have other versions, because {error}.");
+                return draft.event(id.job, Severity::Warning, "PackagesDiffer".into(), message);
+            }
+        };
         let pinned = pins.insert(key.clone(), PackagePin { is_final: false, ..own.clone() });
         if pinned.is_none() {
             draft.set_package_pins(id.job, &pins);

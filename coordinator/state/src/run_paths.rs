@@ -5,8 +5,7 @@ use std::path::{Component, Path, PathBuf};
 
 use muster_model::annotations::JobOptions;
 use muster_model::observation::Output;
-use muster_model::{JobId, JobName, RunNumber, Timestamp};
-use serde_json::Value;
+use muster_model::{JobId, JobName, RunNumber, Timestamp, UnreadableManifest};
 
 use crate::record::Job;
 use crate::state::State;
@@ -32,6 +31,8 @@ pub enum SharedDirectory {
         .run.without_run()
     )]
     UnknownWriter { run: JobName, path: String },
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableManifest),
 }
 
 /// The paths of a run that later runs have written, each with the time in nanoseconds.
@@ -70,10 +71,11 @@ impl Job {
     }
 
     /// The name that the jobs of one program of `muster run` share, if it runs in place.
-    fn program_in_place(&self) -> Option<String> {
-        let manifest: Value = serde_json::from_str(&self.manifest).ok()?;
-        let program = JobOptions::of(&manifest).run?;
-        (!self.has_private_workspace()).then(|| program.to_owned())
+    fn program_in_place(&self) -> Result<Option<String>, UnreadableManifest> {
+        if self.has_private_workspace() {
+            return Ok(None);
+        }
+        Ok(JobOptions::of(&self.manifest()?).run.map(str::to_owned))
     }
 }
 
@@ -99,7 +101,7 @@ impl State {
     /// If an earlier run has shared its whole workspace with them, or this path of it.
     pub fn check_own_path(&self, job: &Job, path: &str) -> Result<(), SharedDirectory> {
         let inside = in_folder(job, path);
-        let is_linked = self.links_out(job.id).iter().any(|link| inside.starts_with(link));
+        let is_linked = self.links_out(job.id)?.iter().any(|link| inside.starts_with(link));
         if job.has_private_workspace() && !is_linked { Ok(()) } else { job.check_shared_path(path) }
     }
 
@@ -121,7 +123,7 @@ impl State {
         if RunNumber::split(name).1.is_none() {
             return Ok(());
         }
-        let Some(program) = job.program_in_place() else { return Ok(()) };
+        let Some(program) = job.program_in_place()? else { return Ok(()) };
 
         for (id, other) in self.tables().jobs.iter() {
             let ended = self.status(*id).and_then(|status| status.completed);
@@ -129,7 +131,7 @@ impl State {
                 && other.key.namespace == job.key.namespace
                 && other.submit_dir == job.submit_dir
                 && ended.is_none_or(|ended| ended > job.created)
-                && other.program_in_place().as_ref() == Some(&program)
+                && other.program_in_place()?.as_ref() == Some(&program)
             {
                 return Err(SharedDirectory::MayBeReplaced(
                     job.key.name.with_run(job.run_number()),
@@ -143,7 +145,7 @@ impl State {
     /// rewrites a small file beside a model.
     fn check_not_overwritten(&self, job: &Job, path: &str) -> Result<(), SharedDirectory> {
         let key = self.tables().provenances.get(&job.id).and_then(|it| it.overwritten.as_ref());
-        let marks: Overwritten = key.and_then(|key| self.shared_value(key)).unwrap_or_default();
+        let marks: Overwritten = self.shared_value(job.id, key)?.unwrap_or_default();
         let wanted = in_folder(job, path);
 
         let is_overwritten = match self.observation(job.id).and_then(|it| it.outputs) {

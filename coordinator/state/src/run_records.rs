@@ -3,10 +3,11 @@
 use muster_model::downloads::DownloadPins;
 use muster_model::observation::Observation;
 use muster_model::run_record::LeftOut;
-use muster_model::{GangSpec, Generation, JobId, Timestamp, Uid};
+use muster_model::{GangSpec, Generation, JobId, Timestamp, Uid, UnreadableManifest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::manifest::parse;
 use crate::state::State;
 
 /// What is known of a job's code and software.
@@ -89,6 +90,12 @@ pub struct SharedValue {
     pub(crate) references: u64,
 }
 
+impl SharedValue {
+    pub(crate) fn parse<T: DeserializeOwned>(&self, job: JobId) -> Result<T, UnreadableManifest> {
+        parse(&self.json, format_args!("the record of job {job}"))
+    }
+}
+
 /// See [`crate::Body::RecordCode`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordCode {
@@ -103,14 +110,14 @@ pub struct RecordCode {
 impl State {
     /// Returns the software of a job's measured rank, if its node has reported it.
     pub fn software(&self, job: JobId) -> Option<muster_model::run_record::Software> {
-        self.shared_value(self.tables().provenances.get(&job)?.software.as_ref()?)
+        self.known_value(job, self.tables().provenances.get(&job)?.software.as_ref())
     }
 
     /// Returns what the node of a run in place has seen. No writer is known that another run may
     /// have replaced unseen.
     pub fn observation(&self, job: JobId) -> Option<Observation> {
         let record = self.tables().provenances.get(&job)?;
-        let mut observation: Observation = self.shared_value(record.observation.as_ref()?)?;
+        let mut observation: Observation = self.known_value(job, record.observation.as_ref())?;
         if record.has_unseen_rival {
             for output in observation.outputs.iter_mut().flatten() {
                 output.writer = output.writer.max(muster_model::observation::Writer::Unknown);
@@ -121,12 +128,13 @@ impl State {
 
     pub(crate) fn package_pins(&self, job: JobId) -> muster_model::package_pins::PackagePins {
         let key = self.tables().provenances.get(&job).and_then(|it| it.package_pins.as_ref());
-        key.and_then(|key| self.shared_value(key)).unwrap_or_default()
+        // Replicas start without pins that are unreadable, and their reports cause a warning.
+        self.known_value(job, key).unwrap_or_default()
     }
 
     /// Returns the paths that a job's code lacks, if its client has named them.
     pub fn left_out(&self, job: JobId) -> Option<LeftOut> {
-        self.shared_value(self.tables().provenances.get(&job)?.left_out.as_ref()?)
+        self.known_value(job, self.tables().provenances.get(&job)?.left_out.as_ref())
     }
 
     /// Returns what a job runs and reads now.
@@ -140,7 +148,7 @@ impl State {
     pub fn inputs_until(&self, job: JobId, until: Option<Generation>) -> Vec<Option<GangInputs>> {
         let mut history = Vec::new();
         for entry in self.tables().provenances.get(&job).into_iter().flat_map(|it| &it.replaced) {
-            history.push(entry.inputs.as_ref().and_then(|key| self.shared_value(key)));
+            history.push(self.known_value(job, entry.inputs.as_ref()));
             if until.is_some_and(|generation| generation <= entry.last_generation) {
                 return history;
             }
@@ -150,12 +158,22 @@ impl State {
     }
 
     /// Returns the links that are known to lead out of a job's folder.
-    pub(crate) fn links_out(&self, job: JobId) -> Vec<String> {
+    pub(crate) fn links_out(&self, job: JobId) -> Result<Vec<String>, UnreadableManifest> {
         let key = self.tables().provenances.get(&job).and_then(|it| it.links_out.as_ref());
-        key.and_then(|key| self.shared_value(key)).unwrap_or_default()
+        Ok(self.shared_value(job, key)?.unwrap_or_default())
     }
 
-    pub(crate) fn shared_value<T: DeserializeOwned>(&self, key: &String) -> Option<T> {
-        serde_json::from_str(&self.tables().shared_values.get(key)?.json).ok()
+    pub(crate) fn shared_value<T: DeserializeOwned>(
+        &self,
+        job: JobId,
+        key: Option<&String>,
+    ) -> Result<Option<T>, UnreadableManifest> {
+        let stored = key.and_then(|key| self.tables().shared_values.get(key));
+        stored.map(|value| value.parse(job)).transpose()
+    }
+
+    /// For the readers to whom `None` means that the value is unknown, as an unreadable one is.
+    fn known_value<T: DeserializeOwned>(&self, job: JobId, key: Option<&String>) -> Option<T> {
+        self.shared_value(job, key).ok()?
     }
 }

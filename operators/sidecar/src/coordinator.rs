@@ -3,7 +3,6 @@
 //! Barriers, requests, retention, pins, verification and hangs thus follow the same rules as on a
 //! Muster cluster. Restarts are left to the operator.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -72,32 +71,17 @@ impl Coordinator {
             AnnounceMember { id: MemberId(1), address: String::new(), version: VERSION.into() };
         self.execute(Body::AnnounceMember(member))?;
         let node = RegisterNode {
-            name: NodeName::new(NODE_NAME).expect("the name is valid"),
-            address: String::new(),
-            capacity: Resources::new(),
-            labels: BTreeMap::new(),
             version: VERSION.into(),
-            agent: String::new(),
-            cut_off: None,
-            peer_address: String::new(),
-            watch_address: None,
-            members: Vec::new(),
+            ..RegisterNode::new(
+                NodeName::new(NODE_NAME).expect("the name is valid"),
+                String::new(),
+                Resources::new(),
+            )
         };
         self.execute(Body::RegisterNode(node))?;
 
         self.node = self.state.node_id(NODE_NAME).expect("the node was registered");
-        let job = CreateJob {
-            key: job_key(),
-            uid: Uid("job".into()),
-            manifest: "{}".into(),
-            managed: String::new(),
-            gang,
-            submit_dir: None,
-            external: false,
-            held: false,
-            warnings: Vec::new(),
-            owner: None,
-        };
+        let job = CreateJob::new(job_key(), Uid("job".into()), "{}".into(), gang);
         self.execute(Body::Apply(vec![Apply::Create(Box::new(job))]))?;
         self.job = self.state.job_id(&job_key()).expect("the job was created");
         Ok(())
@@ -152,15 +136,13 @@ impl Coordinator {
         let mut gang = self.spec().clone();
         gang.run_policy.suspend = true;
         let update = UpdateJob {
-            key: job_key(),
-            based_on: self.state.tables().jobs.version(&self.job).unwrap_or_default(),
-            manifest: "{}".into(),
-            managed: None,
-            gang,
             spec_changed: true,
-            reopens: false,
-            held: false,
-            owner: None,
+            ..UpdateJob::new(
+                job_key(),
+                self.state.tables().jobs.version(&self.job).unwrap_or_default(),
+                "{}".into(),
+                gang,
+            )
         };
         self.execute(Body::Apply(vec![Apply::Update(Box::new(update))]))
     }

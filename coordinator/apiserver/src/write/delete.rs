@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::existing::{self, Existing, job_key};
 use super::refusal::Refusal;
-use super::request::{Change, Patch, UnknownFields, Write, WriteError, WriteOptions};
+use super::request::{Change, Patch, Write, WriteError, WriteOptions};
 use super::{MAX_ATTEMPTS, Writer, is_stale, simulate};
 use crate::audit::{self, Effect};
 use crate::objects::object_key;
@@ -144,7 +144,8 @@ impl Writer {
         }
     }
 
-    /// Adds the finalizer that keeps an object until its dependents are deleted.
+    /// Adds the finalizer that keeps an object until its dependents are deleted. An unreadable
+    /// object cannot get it, so its dependents are deleted after it.
     async fn add_foreground_finalizer(
         &self,
         deletion: &Deletion,
@@ -152,7 +153,10 @@ impl Writer {
     ) -> Result<(), WriteError> {
         let finalizers = old.manifest["metadata"]["finalizers"].as_array();
         let mut finalizers = finalizers.cloned().unwrap_or_default();
-        if old.is_deleting || finalizers.iter().any(|finalizer| finalizer == FOREGROUND_FINALIZER) {
+        if old.is_deleting
+            || old.is_unreadable()
+            || finalizers.iter().any(|finalizer| finalizer == FOREGROUND_FINALIZER)
+        {
             return Ok(());
         }
 
@@ -166,17 +170,7 @@ impl Writer {
             change: Change::Patch(Patch::Merge(json!({"metadata": metadata}))),
         };
 
-        let options = WriteOptions {
-            user: None,
-            caller: None,
-            manager: "garbage-collector".into(),
-            dry_run: false,
-            unknown_fields: UnknownFields::Ignore,
-            submit_dir: String::new(),
-            virtual_environment: String::new(),
-            folder: String::new(),
-            replaces: None,
-        };
+        let options = WriteOptions::new("garbage-collector".into());
 
         self.commit(None, &[write], &options).await.map(drop)
     }
@@ -188,8 +182,7 @@ impl Writer {
         owner: &Uid,
     ) -> Result<(), WriteError> {
         for _ in 0..MAX_ATTEMPTS {
-            let commands = orphan_commands(&state, owner)
-                .map_err(|error| Refusal::Unreadable(error.to_string()))?;
+            let commands = orphan_commands(&state, owner).map_err(Refusal::from)?;
             if commands.is_empty() {
                 return Ok(());
             }
@@ -204,7 +197,7 @@ impl Writer {
     }
 }
 
-fn delete_command(deletion: &Deletion, old: &Existing) -> Result<Body, Refusal> {
+pub(super) fn delete_command(deletion: &Deletion, old: &Existing) -> Result<Body, Refusal> {
     let Deletion { resource, namespace, name, unchanged_since, .. } = deletion;
     let uid = Some(old.uid.clone());
     let unchanged_since = *unchanged_since;
@@ -216,7 +209,10 @@ fn delete_command(deletion: &Deletion, old: &Existing) -> Result<Body, Refusal> 
     // the client saw.
     let unchanged_since = if old.version.is_some() { unchanged_since } else { None };
     let key = object_key(*resource, namespace, name);
-    Ok(Body::DeleteObject(DeleteObject { key, uid, unchanged_since, released: false }))
+    // Nobody can remove a finalizer from an unreadable manifest. A namespace is held by its
+    // contents instead, and its controller releases it.
+    let released = old.is_unreadable() && resource.source() != Source::Namespaces;
+    Ok(Body::DeleteObject(DeleteObject { key, uid, unchanged_since, released }))
 }
 
 /// Returns the commands that remove `owner` from its dependents, except from those that are already
@@ -236,15 +232,13 @@ pub(super) fn orphan_commands(
                         without_owner(muster_controllers::job_manifest(job)?, owner)
                 {
                     commands.push(Apply::Update(Box::new(UpdateJob {
-                        key: job.key.clone(),
-                        based_on,
-                        manifest: manifest.to_string(),
-                        managed: None,
-                        gang: job.gang.clone(),
-                        spec_changed: false,
-                        reopens: false,
                         held: job.held,
-                        owner: None,
+                        ..UpdateJob::new(
+                            job.key.clone(),
+                            based_on,
+                            manifest.to_string(),
+                            job.gang.clone(),
+                        )
                     })));
                 }
             }

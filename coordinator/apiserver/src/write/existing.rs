@@ -29,6 +29,12 @@ pub(super) struct Existing {
     pub(super) job: Option<ExistingJob>,
 }
 
+impl Existing {
+    pub(super) fn is_unreadable(&self) -> bool {
+        muster_controllers::outline_error(&self.rendered).is_some()
+    }
+}
+
 /// The additional fields of an existing job.
 pub(super) struct ExistingJob {
     pub(super) key: JobKey,

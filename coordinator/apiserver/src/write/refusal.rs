@@ -2,7 +2,7 @@
 
 use muster_apimachinery::{FieldConflict, PatchError};
 use muster_kinds::Rejection;
-use muster_model::Uid;
+use muster_model::{Uid, UnreadableManifest};
 use thiserror::Error;
 
 /// Why an object cannot be written. Each API rewords these where its clients compare messages.
@@ -70,6 +70,12 @@ pub enum Refusal {
     /// A stored manifest that the write depends on does not parse.
     #[error("{0}")]
     Unreadable(String),
+}
+
+impl From<UnreadableManifest> for Refusal {
+    fn from(error: UnreadableManifest) -> Self {
+        Self::Unreadable(error.to_string())
+    }
 }
 
 fn describe_conflicts(conflicts: &[FieldConflict]) -> String {

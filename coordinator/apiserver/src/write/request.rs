@@ -89,6 +89,23 @@ pub struct WriteOptions {
     pub replaces: Option<muster_model::Uid>,
 }
 
+impl WriteOptions {
+    /// Returns the options of a write that no user has made and that comes from no directory.
+    pub fn new(manager: String) -> Self {
+        Self {
+            user: None,
+            caller: None,
+            manager,
+            dry_run: false,
+            unknown_fields: UnknownFields::Ignore,
+            submit_dir: String::new(),
+            virtual_environment: String::new(),
+            folder: String::new(),
+            replaces: None,
+        }
+    }
+}
+
 /// How unknown fields in a manifest are handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnknownFields {

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use muster_controllers::{OWNER_BINDING, TEAM_GPUS, team_gpus};
+use muster_controllers::{OWNER_BINDING, TEAM_GPUS, find_manifest, team_gpus};
 use muster_kinds::Rejection;
 use muster_kinds::queues::{
     CLUSTER_QUEUES, LOCAL_QUEUES, QueueChange, Team, nvidia_gpus, update_config,
 };
 use muster_model::queues::{QueueName, SchedulerConfig};
-use muster_model::{FieldError, FieldPath, ObjectKey, Problem};
+use muster_model::{FieldError, FieldPath, ObjectKey, Problem, UnreadableManifest};
 use muster_state::{Apply, PutObject, State};
 use serde_json::Value;
 
@@ -46,61 +46,59 @@ impl<'s> Teams<'s> {
         config: &SchedulerConfig,
         put: &PutObject,
     ) -> Result<Vec<String>, Refusal> {
-        let warning = match put.key.resource.as_str() {
-            PROFILES => {
-                return Ok(self.effects_on_queue(config, &put.key.name).unwrap_or_default());
+        let key = &put.key;
+        let resource = key.resource.as_str();
+        if resource == PROFILES {
+            let profile = self.after_request(key)?;
+            let queue = self.after_request(&cluster_key(CLUSTER_QUEUES, &key.name))?;
+            let Some((profile, queue)) = profile.zip(queue) else { return Ok(Vec::new()) };
+            return Ok(self
+                .effects_on_queue(config, &key.name, &profile, queue)
+                .unwrap_or_default());
+        }
+
+        let may_follow_profile = [CLUSTER_QUEUES, LOCAL_QUEUES, RESOURCE_QUOTAS]
+            .contains(&resource)
+            || resource == ROLE_BINDINGS && key.name == OWNER_BINDING;
+        if !may_follow_profile {
+            return Ok(Vec::new());
+        }
+        let Some(old) = find_manifest(self.state, key)? else { return Ok(Vec::new()) };
+        let new = parse(key, &put.json)?;
+        if resource == CLUSTER_QUEUES
+            && let Some(team) = Team::owning(&new)
+            && let Some(profile) = self.after_request(&cluster_key(PROFILES, team))?
+            && let Some(refusal) = gpu_conflict(&key.name, &old, &new, &profile)
+        {
+            return Err(refusal);
+        }
+
+        let warning = match resource {
+            RESOURCE_QUOTAS => restored(&old, &new, "spec", "its resourceQuotaSpec"),
+            ROLE_BINDINGS => {
+                restored(&old, &new, "subjects", "its owner, or add admins with `muster team add`")
             }
-            CLUSTER_QUEUES => match self.gpu_conflict(put) {
-                Some(refusal) => return Err(refusal),
-                None => self.detached(put),
-            },
-            LOCAL_QUEUES => self.detached(put),
-            RESOURCE_QUOTAS => self.restored(put, "spec", "its resourceQuotaSpec"),
-            ROLE_BINDINGS if put.key.name == OWNER_BINDING => {
-                self.restored(put, "subjects", "its owner, or add admins with `muster team add`")
-            }
-            _ => None,
+            _ => detached(&old, &new),
         };
         Ok(warning.into_iter().collect())
     }
 
-    fn stored(&self, key: &ObjectKey) -> Option<Value> {
-        serde_json::from_str(&self.state.tables().objects.get(key)?.json).ok()
-    }
-
-    fn after_request(&self, key: &ObjectKey) -> Option<Value> {
+    fn after_request(&self, key: &ObjectKey) -> Result<Option<Value>, UnreadableManifest> {
         match self.planned.get(key) {
-            Some(json) => serde_json::from_str(json).ok(),
-            None => self.stored(key),
+            Some(json) => parse(key, json).map(Some),
+            None => find_manifest(self.state, key),
         }
-    }
-
-    /// Refuses quotas of GPUs that do not add up to the number in the queue's profile.
-    fn gpu_conflict(&self, put: &PutObject) -> Option<Refusal> {
-        let new: Value = serde_json::from_str(&put.json).ok()?;
-        let team = Team::owning(&new)?;
-        let limit = team_gpus(&self.after_request(&cluster_key(PROFILES, team))?["spec"])?;
-        let total = nvidia_gpus(&new);
-        let old = self.stored(&put.key)?;
-        if total == limit || old["spec"]["resourceGroups"] == new["spec"]["resourceGroups"] {
-            return None;
-        }
-
-        let advice = format!(
-            "these quotas add up to {total} GPUs, but the profile of the team {team} has {limit}; \
-             change both with `muster team update {team} --gpus`, or first change {TEAM_GPUS} in \
-             the profile"
-        );
-        let path = FieldPath::root().field("spec").field("resourceGroups");
-        let errors = vec![FieldError::new(path, Problem::Forbidden, advice)];
-        Some(Rejection::Invalid { object: format!("ClusterQueue {}", put.key.name), errors }.into())
     }
 
     /// Returns the warnings about the change that a profile's number of GPUs makes to its queue.
-    fn effects_on_queue(&self, config: &SchedulerConfig, team: &str) -> Option<Vec<String>> {
-        let limit = team_gpus(&self.after_request(&cluster_key(PROFILES, team))?["spec"])?;
-        let key = cluster_key(CLUSTER_QUEUES, team);
-        let mut queue = self.after_request(&key)?;
+    fn effects_on_queue(
+        &self,
+        config: &SchedulerConfig,
+        team: &str,
+        profile: &Value,
+        mut queue: Value,
+    ) -> Option<Vec<String>> {
+        let limit = team_gpus(&profile["spec"])?;
         if Team::owning(&queue) != Some(team) || nvidia_gpus(&queue) == limit {
             return None;
         }
@@ -112,32 +110,52 @@ impl<'s> Teams<'s> {
             )]);
         }
         let mut changed = config.clone();
-        update_config(&mut changed, &key, Some(&queue.to_string()));
+        update_config(&mut changed, &cluster_key(CLUSTER_QUEUES, team), Some(&queue.to_string()));
         Some(overuse(self.state, config, &changed, &QueueName(team.to_owned())))
     }
+}
 
-    /// Warns if a manifest replaces a team's queue with one that has no owner.
-    fn detached(&self, put: &PutObject) -> Option<String> {
-        let old = self.stored(&put.key)?;
-        let team = Team::owning(&old)?;
-        let new: Value = serde_json::from_str(&put.json).ok()?;
-        Team::owning(&new).is_none().then(|| {
-            format!(
-                "without its ownerReferences, this queue no longer follows the profile {team}, \
-                 which has the condition Failed until the queue is deleted; `muster team update \
-                 {team}` changes a queue and keeps it in its team"
-            )
-        })
+fn parse(key: &ObjectKey, json: &str) -> Result<Value, UnreadableManifest> {
+    serde_json::from_str(json).map_err(|error| UnreadableManifest::new(key, error))
+}
+
+/// Refuses quotas of GPUs that do not add up to the number in the queue's profile.
+fn gpu_conflict(queue: &str, old: &Value, new: &Value, profile: &Value) -> Option<Refusal> {
+    let team = Team::owning(new)?;
+    let limit = team_gpus(&profile["spec"])?;
+    let total = nvidia_gpus(new);
+    if total == limit || old["spec"]["resourceGroups"] == new["spec"]["resourceGroups"] {
+        return None;
     }
 
-    /// Warns about a change to a field that follows the profile.
-    fn restored(&self, put: &PutObject, field: &str, advice: &str) -> Option<String> {
-        let new: Value = serde_json::from_str(&put.json).ok()?;
-        let team = Team::owning(&new)?;
-        (self.stored(&put.key)?[field] != new[field]).then(|| {
-            format!("{field}: the profile {team} restores this field at once; change {advice}")
-        })
-    }
+    let advice = format!(
+        "these quotas add up to {total} GPUs, but the profile of the team {team} has {limit}; \
+         change both with `muster team update {team} --gpus`, or first change {TEAM_GPUS} in \
+         the profile"
+    );
+    let path = FieldPath::root().field("spec").field("resourceGroups");
+    let errors = vec![FieldError::new(path, Problem::Forbidden, advice)];
+    Some(Rejection::Invalid { object: format!("ClusterQueue {queue}"), errors }.into())
+}
+
+/// Warns if a manifest replaces a team's queue with one that has no owner.
+fn detached(old: &Value, new: &Value) -> Option<String> {
+    let team = Team::owning(old)?;
+    Team::owning(new).is_none().then(|| {
+        format!(
+            "without its ownerReferences, this queue no longer follows the profile {team}, \
+             which has the condition Failed until the queue is deleted; `muster team update \
+             {team}` changes a queue and keeps it in its team"
+        )
+    })
+}
+
+/// Warns about a change to a field that follows the profile.
+fn restored(old: &Value, new: &Value, field: &str, advice: &str) -> Option<String> {
+    let team = Team::owning(new)?;
+    (old[field] != new[field]).then(|| {
+        format!("{field}: the profile {team} restores this field at once; change {advice}")
+    })
 }
 
 fn cluster_key(resource: &str, name: &str) -> ObjectKey {

@@ -5,7 +5,7 @@ use muster_model::{JobKey, MemberId, Namespace, Uid};
 use muster_state::{AnnounceMember, DeleteJob, DeleteObject, RegisterNode};
 use serde_json::{Value, json};
 
-use super::delete::orphan_commands;
+use super::delete::{delete_command, orphan_commands};
 use super::*;
 
 /// A single in-memory member.
@@ -36,14 +36,8 @@ fn job(metadata: Value) -> Value {
 fn as_manager(manager: &str) -> WriteOptions {
     WriteOptions {
         user: Some(muster_model::UserName(manager.into())),
-        caller: None,
-        manager: manager.into(),
-        dry_run: false,
         unknown_fields: UnknownFields::Warn,
-        submit_dir: String::new(),
-        virtual_environment: String::new(),
-        folder: String::new(),
-        replaces: None,
+        ..WriteOptions::new(manager.into())
     }
 }
 
@@ -282,17 +276,11 @@ fn a_finalizer_holds_a_job_and_can_be_taken_off_it() {
 }
 
 #[test]
-fn an_unreadable_object_is_shown_as_such_and_is_not_overwritten() {
+fn an_unreadable_object_is_not_overwritten_and_can_be_deleted_despite_a_finalizer() {
     let mut member = Member::new();
-    member.submit(Body::PutObject(muster_state::PutObject {
-        key: object_key(resource("ConfigMap"), "default", "one"),
-        based_on: None,
-        uid: Uid("torn".into()),
-        json: "{".into(),
-        held: false,
-        quota: None,
-        owner: None,
-    }));
+    let key = object_key(resource("ConfigMap"), "default", "one");
+    let put = muster_state::PutObject::new(key, Uid("torn".into()), "{".into());
+    member.submit(Body::PutObject(muster_state::PutObject { held: true, ..put }));
 
     assert_eq!(member.get("ConfigMap")["status"]["phase"], "Unreadable");
     let shown = crate::rest::CachedObject::from(member.get("ConfigMap"));
@@ -301,6 +289,20 @@ fn an_unreadable_object_is_shown_as_such_and_is_not_overwritten() {
     let written = member.write(MUSTER_MANAGER, "ConfigMap", apply(configmap("1")));
     assert!(matches!(written, Err(Refusal::Unreadable(_))), "{written:?}");
     member.write(MUSTER_MANAGER, "PyTorchJob", apply(job(json!({})))).expect("it is unrelated");
+
+    let deletion = Deletion {
+        resource: resource("ConfigMap"),
+        namespace: "default".into(),
+        name: "one".into(),
+        uid: None,
+        unchanged_since: None,
+        propagation: Propagation::Background,
+        grace: None,
+        dry_run: false,
+    };
+    let old = existing::find(&member.state, "test", deletion.resource, "default", "one");
+    member.submit(delete_command(&deletion, &old.expect("it is there")).expect("it is valid"));
+    assert!(member.state.tables().objects.is_empty());
 }
 
 #[test]
@@ -333,12 +335,7 @@ fn what_an_orphaned_owner_owned_stays_without_it() {
     assert_eq!(commands.len(), 2);
     member.submit(Body::Apply(commands));
     let key = object_key(resource("ConfigMap"), "default", "one");
-    member.submit(Body::DeleteObject(DeleteObject {
-        key,
-        uid: None,
-        unchanged_since: None,
-        released: false,
-    }));
+    member.submit(Body::DeleteObject(DeleteObject::new(key)));
     assert!(orphan_commands(&member.state, &uid).unwrap().is_empty());
     for kind in ["PyTorchJob", "Secret"] {
         let owners = member.get(kind)["metadata"]["ownerReferences"].clone();
@@ -384,16 +381,13 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
     let without = job(json!({"name": "one"}));
     assert_eq!(warnings(&member, without.clone()), [""; 0]);
     let node = RegisterNode {
-        name: muster_model::NodeName::new("a").expect("a name"),
-        address: "10.0.0.1".into(),
-        capacity: [(gpu, 2)].into_iter().collect(),
-        labels: BTreeMap::new(),
         version: "0.2.0".into(),
         agent: "a".into(),
-        cut_off: None,
-        peer_address: String::new(),
-        watch_address: None,
-        members: Vec::new(),
+        ..RegisterNode::new(
+            muster_model::NodeName::new("a").expect("a name"),
+            "10.0.0.1".into(),
+            [(gpu, 2)].into_iter().collect(),
+        )
     };
     member.submit(Body::RegisterNode(node.clone()));
 

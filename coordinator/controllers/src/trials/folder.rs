@@ -1,5 +1,6 @@
 //! The folder in which a trial of `pbt` finds its parent's checkpoints and leaves its own.
 
+use muster_kinds::UnreadableStatus;
 use muster_kinds::experiments::{TrialSpec, trial_folder};
 use muster_model::{GangSpec, ObjectKey, Uid};
 use muster_tuning::PARENT_LABEL;
@@ -9,21 +10,25 @@ use super::{job_uid, stopping};
 use crate::controller::View;
 
 /// Returns the path of the folder, if the trial's experiment has one.
-pub(super) fn path(view: &View<'_>) -> Option<String> {
+pub(super) fn path(view: &View<'_>) -> Result<Option<String>, UnreadableStatus> {
     // The search for the text spares other trials the parsing.
     let experiment = stopping::experiment(view)
-        .filter(|experiment| experiment.json.contains("suggestion_trial_dir"))?;
-    let spec: Value = experiment.spec(&experiment.uid).ok()?;
-    trial_folder(&spec["algorithm"]).map(str::to_owned)
+        .filter(|experiment| experiment.json.contains("suggestion_trial_dir"));
+    let Some(experiment) = experiment else { return Ok(None) };
+    let spec: Value = experiment.spec(format_args!("the experiment of {}", view.key))?;
+    Ok(trial_folder(&spec["algorithm"]).map(str::to_owned))
 }
 
 /// Gives the folder to every role that runs the primary container, so that all ranks can load the
 /// checkpoint.
-pub(super) fn attach(view: &View<'_>, spec: &TrialSpec, gang: &mut GangSpec) {
-    let Some(path) = path(view) else { return };
-    let manifest = view.manifest().ok();
-    let parent =
-        manifest.as_ref().and_then(|trial| trial.0["metadata"]["labels"][PARENT_LABEL].as_str());
+pub(super) fn attach(
+    view: &View<'_>,
+    spec: &TrialSpec,
+    gang: &mut GangSpec,
+) -> Result<(), UnreadableStatus> {
+    let Some(path) = path(view)? else { return Ok(()) };
+    let manifest = view.manifest()?;
+    let parent = manifest.0["metadata"]["labels"][PARENT_LABEL].as_str();
     let parent = parent.map(|name| {
         let key = ObjectKey { name: name.to_owned(), ..view.key.clone() };
         // If the parent is gone, the trial must fail rather than start from nothing.
@@ -35,4 +40,5 @@ pub(super) fn attach(view: &View<'_>, spec: &TrialSpec, gang: &mut GangSpec) {
             pod.add_trial_folder(&path, parent.as_ref());
         }
     }
+    Ok(())
 }

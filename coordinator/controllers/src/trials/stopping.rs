@@ -31,10 +31,13 @@ pub(super) enum Rules {
 }
 
 pub(super) fn rules(view: &View<'_>) -> Rules {
+    let experiment = experiment(view).filter(|it| it.json.contains("earlyStopping"));
+    let Some(experiment) = experiment else { return Rules::Known(None) };
+    let spec: Value = match experiment.spec(format_args!("the experiment of {}", view.key)) {
+        Ok(spec) => spec,
+        Err(error) => return Rules::Unavailable(error.to_string()),
+    };
     let question = || {
-        let experiment =
-            experiment(view).filter(|experiment| experiment.json.contains("earlyStopping"))?;
-        let spec: Value = experiment.spec(&experiment.uid).ok()?;
         stopping_services(view.state).get(spec["earlyStopping"]["algorithmName"].as_str()?)?;
         let name = &view.state.object_by_uid(&experiment.uid)?.name;
         Some(Question::StoppingRules { experiment: name.clone() })
@@ -89,7 +92,8 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
     let experiment =
         experiment(view).filter(|experiment| experiment.json.contains("earlyStopping"))?;
     let measured = status::measured(view, metric)?;
-    let manifest: Value = serde_json::from_str(&experiment.json).ok()?;
+    // An unreadable experiment stops no trial. Its own controller reports it.
+    let manifest: Value = experiment.manifest(&experiment.uid).ok()?;
     let config = &manifest["spec"]["earlyStopping"];
     let stopping = Stopping::new(config["algorithmName"].as_str()?, &settings(config)).ok()?;
     let Sample { number, value, .. } = &measured.latest;

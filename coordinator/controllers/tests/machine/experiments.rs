@@ -94,12 +94,7 @@ impl World {
         let key = ObjectKey { name: name.into(), ..experiment_key() };
         let put = PutObject {
             based_on: self.member.state.tables().objects.version(&key),
-            key,
-            uid: Uid(format!("of {name}")),
-            json: accepted.manifest().to_string(),
-            held: false,
-            quota: None,
-            owner: None,
+            ..PutObject::new(key, Uid(format!("of {name}")), accepted.manifest().to_string())
         };
         self.member.command(Body::PutObject(put)).into_result().expect("it is up to date");
     }
@@ -389,15 +384,11 @@ fn a_service_is_asked_for_what_it_suggests_and_its_silence_is_told() {
     let config = json!({"runtime": {"suggestions": [
         {"algorithmName": "random", "image": "none"}, {"algorithmName": "ours", "endpoint": "h:1"},
     ]}});
-    let put = PutObject {
-        key: key("configmaps", "kubeflow", "katib-config"),
-        based_on: None,
-        uid: Uid("c".into()),
-        json: json!({"data": {"katib-config.yaml": config.to_string()}}).to_string(),
-        held: false,
-        quota: None,
-        owner: None,
-    };
+    let put = PutObject::new(
+        key("configmaps", "kubeflow", "katib-config"),
+        Uid("c".into()),
+        json!({"data": {"katib-config.yaml": config.to_string()}}).to_string(),
+    );
     world.member.command(Body::PutObject(put)).into_result().unwrap();
 
     world.member.reply = Answer::Unavailable("nobody listens".into());
@@ -544,13 +535,8 @@ fn the_experiment_says_why_its_trials_do_not_run() {
 fn a_trial_waits_while_a_quota_is_full_and_the_experiment_tells() {
     let mut world = World::new(&experiment());
     let quota = PutObject {
-        key: key("resourcequotas", "default", "q"),
-        based_on: None,
-        uid: Uid("q".into()),
-        json: "{}".into(),
-        held: false,
         quota: Some(muster_state::Quota { replicas: Some(2), ..muster_state::Quota::default() }),
-        owner: None,
+        ..PutObject::new(key("resourcequotas", "default", "q"), Uid("q".into()), "{}".into())
     };
     world.member.command(Body::PutObject(quota)).into_result().unwrap();
     world.member.settle();

@@ -32,15 +32,8 @@ fn a_namespace_goes_after_everything_in_it() {
     assert!(status.expect("it has one").contains("finalizers hold secrets/held"));
     assert_eq!(member.state.tables().object_events.len(), 1);
     let version = member.state.tables().objects.version(&held);
-    let put = PutObject {
-        key: held,
-        based_on: version,
-        uid: Uid("held".into()),
-        json: "{}".into(),
-        held: false,
-        quota: None,
-        owner: None,
-    };
+    let put =
+        PutObject { based_on: version, ..PutObject::new(held, Uid("held".into()), "{}".into()) };
     member.command(Body::PutObject(put)).into_result().expect("a finalizer lets go");
     member.settle();
     assert_eq!(member.object_names(), ["stays"]);
@@ -180,13 +173,8 @@ fn an_answer_that_comes_while_a_command_is_on_its_way_is_not_lost() {
     member.manager.done(concern, Ok(()), now);
     let Some(Task::Ask { object, question }) = next(&mut member) else { panic!("no question") };
     let put = PutObject {
-        key: at.clone(),
         based_on: member.state.tables().objects.version(&at),
-        uid: Uid("a".into()),
-        json: "{}".into(),
-        held: false,
-        quota: None,
-        owner: None,
+        ..PutObject::new(at.clone(), Uid("a".into()), "{}".into())
     };
     member.command(Body::PutObject(put)).into_result().expect("it is there");
 

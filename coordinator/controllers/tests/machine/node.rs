@@ -32,9 +32,6 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) fn register(member: &mut Member) -> Self {
         let register = RegisterNode {
-            name: NodeName::new("n").expect("a name"),
-            address: "10.0.0.1".into(),
-            capacity: Resources::new().with("cpu", 1_000_000),
             labels: [
                 (muster_model::annotations::SERVICES, "true"),
                 ("kubernetes.io/hostname", "n"),
@@ -43,10 +40,11 @@ impl Node {
             .into(),
             version: "0.2.0".into(),
             agent: "a".into(),
-            cut_off: None,
-            peer_address: String::new(),
-            watch_address: None,
-            members: Vec::new(),
+            ..RegisterNode::new(
+                NodeName::new("n").expect("a name"),
+                "10.0.0.1".into(),
+                Resources::new().with("cpu", 1_000_000),
+            )
         };
         let registered = member.command(Body::RegisterNode(register)).into_result();
         let Ok(Accepted::Registered(id)) = registered else { panic!("{registered:?}") };

@@ -41,13 +41,8 @@ impl Cluster {
             "spec": {"template": {"spec": {"containers": [{"name": "lab", "image": DEFAULT_IMAGE}]}}},
         });
         let put = PutObject {
-            key: key.clone(),
             based_on: self.member.state.tables().objects.version(key),
-            uid: Uid(key.name.clone()),
-            json: manifest.to_string(),
-            held: false,
-            quota: None,
-            owner: None,
+            ..PutObject::new(key.clone(), Uid(key.name.clone()), manifest.to_string())
         };
         self.member.command(Body::PutObject(put)).into_result().unwrap();
         self.advance(0);

@@ -27,18 +27,8 @@ fn with_finished_run() -> (Member, Node, Job) {
 
 /// Submits a job without an owner that is otherwise like `template`.
 fn submit(member: &mut Member, template: &Job, name: &str, ttl: Option<Millis>) {
-    let mut create = CreateJob {
-        key: template.key.clone(),
-        uid: Uid(name.into()),
-        manifest: "{}".into(),
-        managed: String::new(),
-        gang: template.gang.clone(),
-        submit_dir: None,
-        external: false,
-        held: false,
-        warnings: Vec::new(),
-        owner: None,
-    };
+    let mut create =
+        CreateJob::new(template.key.clone(), Uid(name.into()), "{}".into(), template.gang.clone());
     create.key.name = JobName::new(name).unwrap();
     create.gang.run_policy.ttl_after_finished = ttl;
     member.command(Body::Apply(vec![Apply::Create(Box::new(create))])).into_result().unwrap();

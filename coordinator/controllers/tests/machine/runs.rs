@@ -394,13 +394,8 @@ fn a_run_reports_a_full_quota_and_continues_without_it() {
     let mut node = Node::register(&mut member);
     let quota = key("resourcequotas", "default", "quota");
     let put = PutObject {
-        key: quota.clone(),
-        based_on: None,
-        uid: Uid("quota".into()),
-        json: "{}".into(),
-        held: false,
         quota: Some(Quota { replicas: Some(0), ..Quota::default() }),
-        owner: None,
+        ..PutObject::new(quota.clone(), Uid("quota".into()), "{}".into())
     };
     member.command(Body::PutObject(put)).into_result().expect("the quota is new");
     member.apply(&run_key("a"), &two_steps());

@@ -74,16 +74,14 @@ impl World {
         let gateway = AnnounceGateway { member: MemberId(1), url: "http://gateway".into() };
         member.command(Body::AnnounceGateway(gateway)).into_result().unwrap();
         let register = RegisterNode {
-            name: NodeName::new("n").unwrap(),
-            address: "10.0.0.1".into(),
-            capacity: Resources::new().with("cpu", 1_000_000).with("memory", 1 << 40),
             labels: [(muster_model::annotations::SERVICES.to_owned(), "true".to_owned())].into(),
             version: "0.3.0".into(),
             agent: "a".into(),
-            cut_off: None,
-            peer_address: String::new(),
-            watch_address: None,
-            members: Vec::new(),
+            ..RegisterNode::new(
+                NodeName::new("n").unwrap(),
+                "10.0.0.1".into(),
+                Resources::new().with("cpu", 1_000_000).with("memory", 1 << 40),
+            )
         };
         let registered = member.command(Body::RegisterNode(register)).into_result();
         let Ok(Accepted::Registered(node)) = registered else { panic!("{registered:?}") };

@@ -142,15 +142,7 @@ fn the_progress_of_a_run_with_an_unreadable_status_is_an_error() {
 fn with_torn(resource: &str, json: String) -> Member {
     let mut member = Member::new(Vec::new());
     member.upgrade();
-    let put = PutObject {
-        key: key(resource, "default", "torn"),
-        based_on: None,
-        uid: Uid("torn".into()),
-        json,
-        held: false,
-        quota: None,
-        owner: None,
-    };
+    let put = PutObject::new(key(resource, "default", "torn"), Uid("torn".into()), json);
     member.command(Body::PutObject(put)).into_result().unwrap();
     member
 }
@@ -197,15 +189,11 @@ fn an_experiment_waits_while_the_configuration_of_its_service_is_unreadable() {
     let text =
         format!("runtime: [{{algorithmName: {}, endpoint", spec["algorithm"]["algorithmName"]);
     let config = key("configmaps", "kubeflow", "katib-config");
-    let put = PutObject {
-        key: config.clone(),
-        based_on: None,
-        uid: Uid("config".into()),
-        json: json!({"data": {"katib-config.yaml": text}}).to_string(),
-        held: false,
-        quota: None,
-        owner: None,
-    };
+    let put = PutObject::new(
+        config.clone(),
+        Uid("config".into()),
+        json!({"data": {"katib-config.yaml": text}}).to_string(),
+    );
     let mut member = Member::new(controllers());
     member.upgrade();
     member.command(Body::PutObject(put)).into_result().unwrap();

@@ -8,7 +8,7 @@ use muster_apiserver::{
 use muster_driver::{Clock, Driver, DriverError};
 use muster_model::{
     AccessRole, CredentialKind, Millis, Namespace, ObjectKey, PersonFault, PersonId, PersonName,
-    UserName, check_group_name,
+    Reason, UserName, check_group_name,
 };
 use muster_proto::v1 as wire;
 use muster_state::{
@@ -37,8 +37,8 @@ pub(crate) struct PeopleApi {
     pub(crate) public_url: Option<PublicUrl>,
 }
 
-fn refusal(fault: PersonFault) -> Status {
-    status_of(&DriverError::Rejected(fault.into()))
+fn refusal(reason: impl Into<Reason>) -> Status {
+    status_of(&DriverError::Rejected(reason.into()))
 }
 
 impl PeopleApi {
@@ -126,7 +126,7 @@ impl wire::people_server::People for PeopleApi {
         audit::object("users", "", name.as_str());
 
         let mut state = self.state().await?;
-        let mut reply = removal_report(&state, &name);
+        let mut reply = removal_report(&state, &name).map_err(refusal)?;
         if request.dry_run {
             audit::dry_run();
             if !state.knows_user(&name) {
@@ -271,14 +271,14 @@ fn qualified_name(key: &ObjectKey) -> String {
 }
 
 /// Describes what removing a user changes in a state.
-fn removal_report(state: &State, name: &PersonName) -> wire::RemovePersonReply {
+fn removal_report(state: &State, name: &PersonName) -> Result<wire::RemovePersonReply, Reason> {
     let people = state.people();
     let owner = people.owner_name(name.as_str()).to_string();
     let mut reply = wire::RemovePersonReply { owner, ..wire::RemovePersonReply::default() };
     if let Some((id, _)) = people.named(name.as_str()) {
         reply.credentials = people.credentials(id).map(|(id, _)| id.to_string()).collect();
     }
-    for (key, mention) in state.mentions(name) {
+    for (key, mention) in state.mentions(name)? {
         match mention {
             Mention::Binding => reply.bindings.push(qualified_name(&key)),
             Mention::TeamOwner => reply.teams.push(key.name),
@@ -287,5 +287,5 @@ fn removal_report(state: &State, name: &PersonName) -> wire::RemovePersonReply {
             Mention::RecurringRun => reply.recurring_runs.push(qualified_name(&key)),
         }
     }
-    reply
+    Ok(reply)
 }

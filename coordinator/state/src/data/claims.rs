@@ -253,7 +253,8 @@ impl State {
         let Some(object) = object.filter(|object| object.json.contains(PER_NODE)) else {
             return false;
         };
-        let manifest: Value = serde_json::from_str(&object.json).unwrap_or_default();
+        // The copies of an unreadable claim are neither merged nor replaced.
+        let Ok(manifest) = object.manifest::<Value>(name) else { return true };
         let value = manifest["metadata"]["annotations"][PER_NODE].as_str().unwrap_or_default();
         ValueType::Flag.canonical(value).is_ok_and(|value| value == "true")
     }
@@ -261,9 +262,10 @@ impl State {
     /// Whether a claim's manifest asks for the same files on all nodes.
     pub(super) fn is_read_write_many(&self, namespace: &str, name: &str) -> bool {
         let object = self.tables().objects.get(&claim_object(namespace, name));
-        let manifest = object.and_then(|object| serde_json::from_str::<Value>(&object.json).ok());
-        let modes =
-            manifest.as_ref().and_then(|manifest| manifest["spec"]["accessModes"].as_array());
+        let Some(object) = object else { return false };
+        // An unreadable claim may ask for that.
+        let Ok(manifest) = object.manifest::<Value>(name) else { return true };
+        let modes = manifest["spec"]["accessModes"].as_array();
         modes.is_some_and(|modes| modes.iter().any(|mode| mode == "ReadWriteMany"))
     }
 

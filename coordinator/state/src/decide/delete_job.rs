@@ -7,6 +7,7 @@ use muster_model::Reason;
 use crate::command::{Accepted, DeleteJob};
 use crate::draft::Draft;
 use crate::lifecycle;
+use crate::record::Job;
 use crate::table::Index;
 
 pub(super) fn decide(draft: &mut Draft<'_>, delete: &DeleteJob) -> Result<Accepted, Reason> {
@@ -16,6 +17,12 @@ pub(super) fn decide(draft: &mut Draft<'_>, delete: &DeleteJob) -> Result<Accept
         return Err(not_found());
     }
     check_unchanged(&delete.key, draft.base.job_version(id), delete.unchanged_since)?;
+
+    // Nobody can remove a finalizer from an unreadable manifest.
+    let job = draft.expect_job(id);
+    if job.held && job.manifest().is_err() {
+        draft.set_job(id, Some(Job { held: false, ..job.clone() }));
+    }
     lifecycle::delete(draft, id, delete.grace);
     Ok(Accepted::Deleted(id))
 }

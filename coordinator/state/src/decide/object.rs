@@ -11,6 +11,7 @@ use crate::command::{Accepted, DeleteObject, PutObject, PutStatus};
 use crate::draft::Draft;
 use crate::encryption::protect_object;
 use crate::level::Feature;
+use crate::manifest::parse;
 use crate::record::Object;
 use crate::table::Index;
 
@@ -49,13 +50,13 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
     let old = draft.object(key).cloned();
     // An older leader would ignore these options, and could reuse results that are too old.
     if !draft.supports(Feature::RunOptions)
-        && has_run_options(key, &put.json)
-        && !old.as_ref().is_some_and(|old| has_run_options(key, &old.json))
+        && has_run_options(key, &put.json)?
+        && !old.as_ref().map_or(Ok(false), |old| has_run_options(key, &old.json))?
     {
         return Err(Feature::RunOptions.refusal());
     }
     // An older leader would go on starting trials.
-    if !draft.supports(Feature::ExperimentControls) && is_halted_experiment(key, &put.json) {
+    if !draft.supports(Feature::ExperimentControls) && is_halted_experiment(key, &put.json)? {
         return Err(Feature::ExperimentControls.refusal());
     }
 
@@ -101,20 +102,21 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
 }
 
 /// Whether a manifest is that of a run or a schedule that needs [`Feature::RunOptions`].
-fn has_run_options(key: &ObjectKey, json: &str) -> bool {
+fn has_run_options(key: &ObjectKey, json: &str) -> Result<bool, Reason> {
     if !["pipelineruns.muster.dev", "recurringruns.muster.dev"].contains(&key.resource.as_str()) {
-        return false;
+        return Ok(false);
     }
-    let manifest: Value = serde_json::from_str(json).unwrap_or_default();
-    manifest["spec"]["keepGoing"] == true || !manifest["spec"]["maxCacheAgeSeconds"].is_null()
+    let manifest: Value = parse(json, key)?;
+    Ok(manifest["spec"]["keepGoing"] == true || !manifest["spec"]["maxCacheAgeSeconds"].is_null())
 }
 
 /// Whether a manifest is that of an experiment that needs [`Feature::ExperimentControls`].
-fn is_halted_experiment(key: &ObjectKey, json: &str) -> bool {
-    key.resource == "experiments.kubeflow.org"
-        && serde_json::from_str::<Value>(json).is_ok_and(|manifest| {
-            manifest["spec"]["suspend"] == true || manifest["spec"]["terminate"] == true
-        })
+fn is_halted_experiment(key: &ObjectKey, json: &str) -> Result<bool, Reason> {
+    if key.resource != "experiments.kubeflow.org" {
+        return Ok(false);
+    }
+    let manifest: Value = parse(json, key)?;
+    Ok(manifest["spec"]["suspend"] == true || manifest["spec"]["terminate"] == true)
 }
 
 /// Refuses a change that is not based on the object's current version.
@@ -193,15 +195,7 @@ mod tests {
     fn write(based_on: Option<u64>, json: &str) -> Body {
         let uid = Uid(format!("uid of {json}"));
         let based_on = based_on.map(Index);
-        Body::PutObject(PutObject {
-            key: key(),
-            based_on,
-            uid,
-            json: json.into(),
-            held: false,
-            quota: None,
-            owner: None,
-        })
+        Body::PutObject(PutObject { based_on, ..PutObject::new(key(), uid, json.into()) })
     }
 
     #[test]
@@ -230,24 +224,14 @@ mod tests {
         step(&mut state, 1, write(None, "1"));
         let delete = |uid: &str| {
             let uid = Some(Uid(uid.into()));
-            Body::DeleteObject(DeleteObject {
-                key: key(),
-                uid,
-                unchanged_since: None,
-                released: false,
-            })
+            Body::DeleteObject(DeleteObject { uid, ..DeleteObject::new(key()) })
         };
 
         let refused = step(&mut state, 2, delete("another"));
         assert!(matches!(refused, Reply::Rejected(Reason::ObjectNotFound { .. })));
         let since = |since| {
             let unchanged_since = Some(Index(since));
-            Body::DeleteObject(DeleteObject {
-                key: key(),
-                uid: None,
-                unchanged_since,
-                released: false,
-            })
+            Body::DeleteObject(DeleteObject { unchanged_since, ..DeleteObject::new(key()) })
         };
 
         let refused = step(&mut state, 2, since(0));
@@ -267,14 +251,7 @@ mod tests {
             let Body::PutObject(put) = write(based_on, "1") else { unreachable!("it writes") };
             Body::PutObject(PutObject { held, ..put })
         };
-        let delete = || {
-            Body::DeleteObject(DeleteObject {
-                key: key(),
-                uid: None,
-                unchanged_since: None,
-                released: false,
-            })
-        };
+        let delete = || Body::DeleteObject(DeleteObject::new(key()));
         assert!(matches!(step(&mut state, 1, held(None, true)), Reply::Accepted(_)));
         assert!(matches!(step(&mut state, 2, delete()), Reply::Accepted(_)));
         let since =
@@ -296,15 +273,7 @@ mod tests {
         let named = namespace.clone();
 
         let uid = Uid("n".into());
-        let put = PutObject {
-            key: named,
-            based_on: None,
-            uid,
-            json: "{}".into(),
-            held: true,
-            quota: None,
-            owner: None,
-        };
+        let put = PutObject { held: true, ..PutObject::new(named, uid, "{}".into()) };
         assert!(matches!(step(&mut state, 1, Body::PutObject(put)), Reply::Accepted(_)));
         assert!(matches!(step(&mut state, 2, write(None, "1")), Reply::Accepted(_)));
 

@@ -130,12 +130,7 @@ fn start_deletion(draft: &mut Draft<'_>, target: &Owned) {
         }
         Owned::Object(key) => {
             if draft.object(key).is_some_and(|object| object.deleting.is_none()) {
-                let delete = DeleteObject {
-                    key: key.clone(),
-                    uid: None,
-                    unchanged_since: None,
-                    released: false,
-                };
+                let delete = DeleteObject::new(key.clone());
                 object::delete(draft, &delete)
                     .expect("the object exists, and the deletion has no preconditions");
             }

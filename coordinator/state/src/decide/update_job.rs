@@ -14,6 +14,7 @@ use crate::dependencies;
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
+use crate::manifest::parse;
 use crate::messages;
 use crate::notifications;
 use crate::quota::{self, Usage};
@@ -42,7 +43,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
         lifecycle::reopen_steps(&mut job);
         old.suspend = true;
     }
-    if old.suspend && step <= job.gang.main_step() && asks_for_refresh(update) {
+    if old.suspend && step <= job.gang.main_step() && asks_for_refresh(update)? {
         step = step_with_downloads_repeated(draft, &job, step)?;
         crate::downloads::refresh(draft, id);
     }
@@ -117,12 +118,13 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     Ok(id)
 }
 
-fn asks_for_refresh(update: &UpdateJob) -> bool {
-    update.reopens
-        && serde_json::from_str::<Value>(&update.manifest).is_ok_and(|manifest| {
-            let request = manifest["metadata"]["annotations"][RESUME].as_str();
-            request.is_some_and(|request| request.starts_with(REFRESH_PREFIX))
-        })
+fn asks_for_refresh(update: &UpdateJob) -> Result<bool, Reason> {
+    if !update.reopens {
+        return Ok(false);
+    }
+    let manifest: Value = parse(&update.manifest, &update.key)?;
+    let request = manifest["metadata"]["annotations"][RESUME].as_str();
+    Ok(request.is_some_and(|request| request.starts_with(REFRESH_PREFIX)))
 }
 
 /// Returns the first download before `step`, or else `step`. An unchanged address does not show

@@ -34,7 +34,9 @@ pub(super) fn state_of(object: Option<&Object>, known: DependencyState) -> Depen
 /// Returns the outcome that a status records. If it records none, the dependents keep waiting,
 /// because a guess could start the wrong ones.
 fn outcome_of_experiment(status: &str) -> DependencyState {
-    let status: Value = serde_json::from_str(status).unwrap_or_default();
+    let Ok(status) = serde_json::from_str::<Value>(status) else {
+        return DependencyState::Unfinished;
+    };
     let holds = |kind: &str| {
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
         conditions.any(|condition| condition["type"] == kind && condition["status"] == "True")

@@ -125,8 +125,9 @@ impl Draft<'_> {
     fn set_overwritten(&mut self, job: JobId, change: impl FnOnce(&mut Overwritten)) {
         let mut record = self.provenance(job);
         let stored = record.overwritten.clone().and_then(|key| self.shared_values.get(key));
-        let before: Overwritten =
-            stored.and_then(|it| serde_json::from_str(&it.json).ok()).unwrap_or_default();
+        // Unreadable marks stay, so that the run's paths are still refused.
+        let Ok(before) = stored.map(|it| it.parse(job)).transpose() else { return };
+        let before: Overwritten = before.unwrap_or_default();
         let mut paths = before.clone();
         change(&mut paths);
         if paths != before {

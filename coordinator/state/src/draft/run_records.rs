@@ -2,7 +2,9 @@
 
 use muster_model::package_pins::PackagePins;
 use muster_model::run_record::Software;
-use muster_model::{COMMIT_VARIABLE, DIRTY_VARIABLE, GangSpec, JobId, PodSpec, ReplicaId};
+use muster_model::{
+    COMMIT_VARIABLE, DIRTY_VARIABLE, GangSpec, JobId, PodSpec, ReplicaId, UnreadableManifest,
+};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -63,9 +65,10 @@ impl Draft<'_> {
         self.provenances.set(id.job, Some(record));
     }
 
-    pub(crate) fn package_pins(&self, job: JobId) -> Option<PackagePins> {
-        let key = self.provenances.get(job)?.package_pins.clone()?;
-        serde_json::from_str(&self.shared_values.get(key)?.json).ok()
+    pub(crate) fn package_pins(&self, job: JobId) -> Result<PackagePins, UnreadableManifest> {
+        let key = self.provenances.get(job).and_then(|it| it.package_pins.clone());
+        let stored = key.and_then(|key| self.shared_values.get(key));
+        stored.map_or_else(|| Ok(PackagePins::new()), |pins| pins.parse(job))
     }
 
     /// Returns false, and keeps the earlier pins, if these are too large.

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use muster_model::{Content, JobId, ObjectKey, Reason, SourceKind};
+use muster_model::{Content, JobId, ObjectKey, Reason, SourceKind, UnreadableManifest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
 use super::{Ciphertext, KeyId, Keys, Protected, SECRETS};
 use crate::codec::{self, KeyCodec as _};
 use crate::draft::Draft;
+use crate::manifest;
 use crate::record::{Contents, Object};
 
 /// The type that an unreadable Secret is shown with, so that lists do not pass it off as empty.
@@ -88,8 +89,8 @@ fn outline_of(secret: &Value) -> String {
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata}).to_string()
 }
 
-fn parse(json: &str) -> Value {
-    Value::Object(serde_json::from_str::<Map<String, Value>>(json).unwrap_or_default())
+fn parse(json: &str, name: &ObjectKey) -> Result<Value, UnreadableManifest> {
+    manifest::parse::<Map<String, Value>>(json, name).map(Value::Object)
 }
 
 /// Returns the record to store for an object that a client has written. `object.encrypted` is that
@@ -107,7 +108,7 @@ pub(crate) fn protect_object(
     }
 
     // The metadata of an unreadable Secret can change, or a finalizer would keep it for ever.
-    let manifest = parse(&object.json);
+    let manifest = parse(&object.json, name)?;
     if manifest["type"] == UNREADABLE_TYPE {
         let has_data = manifest["data"].as_object().is_some_and(|data| !data.is_empty());
         return match &mut object.encrypted {
@@ -131,7 +132,9 @@ pub(super) fn encrypt_object(
     secret: Object,
 ) -> Option<Object> {
     let ciphertext = keys.encrypt(key, &name.encode(), secret.json.as_bytes())?;
-    let ciphertext = Ciphertext { outline: outline_of(&parse(&secret.json)), ..ciphertext };
+    // A Secret that does not parse is encrypted as it is, so that no rotation of keys waits for it.
+    let outline = outline_of(&parse(&secret.json, name).unwrap_or_default());
+    let ciphertext = Ciphertext { outline, ..ciphertext };
     Some(Object { encrypted: Some(Box::new(ciphertext)), ..secret })
 }
 
@@ -143,30 +146,33 @@ pub(crate) fn decrypt_object(keys: &Keys, name: &ObjectKey, stored: &Arc<Object>
 
     let ciphertext = Ciphertext { is_readable: plain.is_some(), ..ciphertext.clone() };
     let json = match plain {
-        Some(plain) => with_metadata(plain, &ciphertext.outline),
-        None => {
-            let mut shown = parse(&ciphertext.outline);
-            shown["metadata"]["annotations"] = json!({MISSING_KEY_ANNOTATION: ciphertext.key});
-            shown["type"] = UNREADABLE_TYPE.into();
-            shown.to_string()
-        }
+        Some(plain) => with_metadata(&plain, &ciphertext.outline, name).unwrap_or(plain),
+        None => match parse(&ciphertext.outline, name) {
+            Ok(mut shown) => {
+                shown["metadata"]["annotations"] = json!({MISSING_KEY_ANNOTATION: ciphertext.key});
+                shown["type"] = UNREADABLE_TYPE.into();
+                shown.to_string()
+            }
+            Err(_) => ciphertext.outline.clone(),
+        },
     };
     Arc::new(Object { json, encrypted: Some(Box::new(ciphertext)), ..Object::clone(stored) })
 }
 
-/// Applies the changes that were made to the metadata of a Secret while it was unreadable.
-fn with_metadata(plain: String, outline: &str) -> String {
-    let mut secret = parse(&plain);
+/// Applies the changes that were made to the metadata of a Secret while it was unreadable. Returns
+/// `None` if there are none, or if the Secret does not parse and so must stay as it is.
+fn with_metadata(plain: &str, outline: &str, name: &ObjectKey) -> Option<String> {
+    let mut secret = parse(plain, name).ok()?;
     if outline_of(&secret) == outline {
-        return plain;
+        return None;
     }
 
     let annotations = secret["metadata"].get("annotations").cloned();
-    secret["metadata"] = parse(outline)["metadata"].take();
+    secret["metadata"] = parse(outline, name).ok()?["metadata"].take();
     if let Some(annotations) = annotations {
         secret["metadata"]["annotations"] = annotations;
     }
-    secret.to_string()
+    Some(secret.to_string())
 }
 
 /// Returns the record to store for the values that a gang has just read.

@@ -120,7 +120,8 @@ impl State {
         };
         let trial = owner(Owned::Job(job), "trials.kubeflow.org")?;
         let key = owner(Owned::Object(trial.clone()), "experiments.kubeflow.org")?;
-        let experiment: Value = serde_json::from_str(&self.tables().objects.get(key)?.json).ok()?;
+        // This only affects speed, so the trial of an unreadable experiment counts as alone.
+        let experiment: Value = self.tables().objects.get(key)?.manifest(key).ok()?;
         experiment["spec"]["parallelTrialCount"].as_u64()?.try_into().ok()
     }
 }

@@ -1,7 +1,7 @@
 //! Removes a person from everything that gives their name a right.
 
 use muster_model::annotations::ALLOWED_USERS;
-use muster_model::{OPERATOR_USER, ObjectKey, PersonFault, PersonName};
+use muster_model::{OPERATOR_USER, ObjectKey, PersonFault, PersonName, Reason};
 use serde_json::{Value, json};
 
 use super::commands::new_record;
@@ -49,23 +49,26 @@ impl State {
     /// upgrade to 0.4 is not a person, but may have left roles and usage behind.
     pub fn knows_user(&self, name: &PersonName) -> bool {
         self.people().named(name.as_str()).is_some()
-            || !edits(self, name).is_empty()
+            || !edits(self, name).is_ok_and(|edits| edits.is_empty())
             || has_history(self, name)
     }
 
     /// Returns the objects that removing the user of this name changes.
-    pub fn mentions(&self, name: &PersonName) -> Vec<(ObjectKey, Mention)> {
-        edits(self, name).into_iter().map(|edit| (edit.key, edit.mention)).collect()
+    ///
+    /// # Errors
+    /// One that may refer to them does not parse. The next user of the name would get its rights.
+    pub fn mentions(&self, name: &PersonName) -> Result<Vec<(ObjectKey, Mention)>, Reason> {
+        Ok(edits(self, name)?.into_iter().map(|edit| (edit.key, edit.mention)).collect())
     }
 }
 
-pub(super) fn remove(draft: &mut Draft<'_>, name: &PersonName) -> Result<(), PersonFault> {
+pub(super) fn remove(draft: &mut Draft<'_>, name: &PersonName) -> Result<(), Reason> {
     let people = draft.base.people();
-    let edits = edits(draft.base, name);
+    let edits = edits(draft.base, name)?;
     let (id, mut person) = match people.named(name.as_str()) {
         Some((id, person)) => (id, person.clone()),
         None if draft.base.knows_user(name) => new_record(draft, name),
-        None => return Err(PersonFault::NotFound { name: name.clone() }),
+        None => return Err(PersonFault::NotFound { name: name.clone() }.into()),
     };
 
     for (token, _) in people.credentials(id) {
@@ -92,7 +95,7 @@ fn has_history(state: &State, name: &PersonName) -> bool {
         || summaries.any(|(key, _)| key.user == owner.0)
 }
 
-fn edits(state: &State, name: &PersonName) -> Vec<Edit> {
+fn edits(state: &State, name: &PersonName) -> Result<Vec<Edit>, Reason> {
     let name = name.as_str();
     let owner = state.people().owner_name(name);
     let mut edits = Vec::new();
@@ -103,12 +106,14 @@ fn edits(state: &State, name: &PersonName) -> Vec<Edit> {
                     edits.push(Edit { key: key.clone(), mention, object: None });
                     continue;
                 }
-                Mention::RecurringRun if object.is_charged_to(&owner) => edit(object, suspend),
+                Mention::RecurringRun if object.is_charged_to(&owner) => {
+                    edit(key, object, suspend)?
+                }
                 // A search of the text spares parsing. No character of a name is escaped in JSON.
                 _ if !object.json.contains(name) => None,
-                Mention::Binding => edit(object, |binding| remove_subject(binding, name)),
-                Mention::TeamOwner => edit(object, |profile| replace_owner(profile, name)),
-                Mention::PriorityClass => edit(object, |class| disallow(class, name)),
+                Mention::Binding => edit(key, object, |binding| remove_subject(binding, name))?,
+                Mention::TeamOwner => edit(key, object, |profile| replace_owner(profile, name))?,
+                Mention::PriorityClass => edit(key, object, |class| disallow(class, name))?,
                 Mention::UnixAccount | Mention::RecurringRun => None,
             };
             if edited.is_some() {
@@ -116,19 +121,23 @@ fn edits(state: &State, name: &PersonName) -> Vec<Edit> {
             }
         }
     }
-    edits
+    Ok(edits)
 }
 
 /// Returns the object after `change`, or `None` if that leaves it as it is.
-fn edit(object: &Object, change: impl FnOnce(&mut Value)) -> Option<Object> {
-    let old: Value = serde_json::from_str(&object.json).ok()?;
+fn edit(
+    key: &ObjectKey,
+    object: &Object,
+    change: impl FnOnce(&mut Value),
+) -> Result<Option<Object>, Reason> {
+    let old: Value = object.manifest(key)?;
     let mut new = old.clone();
     change(&mut new);
-    (new != old).then(|| Object {
+    Ok((new != old).then(|| Object {
         json: new.to_string(),
         generation: object.generation + 1,
         ..object.clone()
-    })
+    }))
 }
 
 fn is_user(subject: &Value, name: &str) -> bool {

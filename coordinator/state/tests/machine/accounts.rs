@@ -4,7 +4,7 @@ use muster_model::{
     GangPhase, ISOLATION_LABEL, Identity, JobAccount, JobId, NAMESPACE_IDS, Namespace, ObjectKey,
     Rank, Reason, ReplicaId, RunAs, Uid, UserName,
 };
-use muster_state::{Accepted, Apply, Body, DeleteObject, Order, PutObject};
+use muster_state::{Accepted, Body, DeleteObject, Order, PutObject};
 use serde_json::{Value, json};
 
 use crate::world::{Shape, World};
@@ -19,12 +19,7 @@ fn key(resource: &str, name: &str) -> ObjectKey {
 fn put(world: &mut World, key: ObjectKey, manifest: &Value) -> Result<Accepted, Reason> {
     let put = PutObject {
         based_on: world.state.tables().objects.version(&key),
-        uid: Uid(format!("uid of {key}")),
-        key,
-        json: manifest.to_string(),
-        held: false,
-        quota: None,
-        owner: None,
+        ..PutObject::new(key.clone(), Uid(format!("uid of {key}")), manifest.to_string())
     };
     world.command(Body::PutObject(put)).into_result()
 }
@@ -40,15 +35,12 @@ fn map_ada(world: &mut World) -> Result<Accepted, Reason> {
 
 /// Submits and places a job of the user ada.
 fn submit(world: &mut World, namespace: &str, name: &str) -> JobId {
-    let Body::Apply(mut all) = world.create(name, &Shape::ddp(1)) else { unreachable!() };
-    let Apply::Create(job) = &mut all[0] else { unreachable!() };
+    let mut job = world.new_job(name, &Shape::ddp(1));
     job.key.namespace = Namespace::new(namespace).unwrap();
     job.owner = Some(UserName("ada".into()));
-    let Ok(Accepted::Applied(ids)) = world.command(Body::Apply(all)).into_result() else {
-        panic!("the job is accepted");
-    };
+    let id = world.submit_job(job).unwrap();
     world.plan();
-    ids[0]
+    id
 }
 
 fn account(world: &World, job: JobId) -> Option<JobAccount> {

@@ -16,12 +16,7 @@ fn put(world: &mut World, plural: &str, manifest: &Value) {
     let key = ObjectKey { resource, namespace: text("namespace"), name: text("name") };
     let put = PutObject {
         based_on: world.state.tables().objects.version(&key),
-        uid: Uid(format!("{plural}-{}", key.name)),
-        key,
-        json: manifest.to_string(),
-        held: false,
-        quota: None,
-        owner: None,
+        ..PutObject::new(key.clone(), Uid(format!("{plural}-{}", key.name)), manifest.to_string())
     };
     world.command(Body::PutObject(put)).into_result().unwrap();
 }

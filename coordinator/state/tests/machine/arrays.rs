@@ -5,7 +5,7 @@ use muster_model::{
     Millis, Naming, NodeId, Nomination, PreemptionCause, Rank, ReplicaId, ResourceName, RunPolicy,
     Victim,
 };
-use muster_state::{Apply, Body, Effect};
+use muster_state::Effect;
 
 use crate::owners::announce;
 use crate::world::{Shape, World};
@@ -28,7 +28,7 @@ fn running(world: &World, job: JobId) -> Vec<(u32, u32)> {
     live.map(|(id, replica)| (id.rank.0, replica.fence.generation.0)).collect()
 }
 
-fn end(world: &mut World, job: JobId, rank: u32, code: u8) {
+pub(crate) fn end(world: &mut World, job: JobId, rank: u32, code: u8) {
     world.end(ReplicaId { job, rank: Rank(rank) }, ExitStatus::Code(code));
     world.settle();
 }
@@ -169,11 +169,9 @@ fn a_finished_pod_of_a_gang_job_frees_its_slot_once_every_member_is_upgraded() {
     for (version, reserved) in [("0.2.0", 2000), ("0.3.0", 1000)] {
         let mut world = World::with_nodes(&[2]);
         announce(&mut world, version).unwrap();
-        let mut body = world.create("sweep", &Shape { masters: 2, ..Shape::ddp(0) });
-        let Body::Apply(steps) = &mut body else { panic!("not a creation") };
-        let Apply::Create(create) = &mut steps[0] else { panic!("not a creation") };
+        let mut create = world.new_job("sweep", &Shape { masters: 2, ..Shape::ddp(0) });
         create.gang.roles[0].naming = Naming::Index;
-        world.command(body).into_result().unwrap();
+        world.submit_job(create).unwrap();
         world.settle();
         let job = JobId(0);
         end(&mut world, job, 0, 0);

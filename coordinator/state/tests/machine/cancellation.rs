@@ -45,15 +45,13 @@ fn finish(world: &mut World, job: JobId) -> Vec<u32> {
 
 fn reopen(world: &mut World, job: JobId) {
     let update = UpdateJob {
-        key: key("sweep"),
-        based_on: world.state.tables_of(job).jobs.version(&job).unwrap(),
-        manifest: "{}".into(),
-        managed: None,
-        gang: world.state.job(job).unwrap().gang.clone(),
-        spec_changed: false,
         reopens: true,
-        held: false,
-        owner: None,
+        ..UpdateJob::new(
+            key("sweep"),
+            world.state.tables_of(job).jobs.version(&job).unwrap(),
+            "{}".into(),
+            world.state.job(job).unwrap().gang.clone(),
+        )
     };
     world.command(Body::Apply(vec![Apply::Update(Box::new(update))])).into_result().unwrap();
     world.settle();

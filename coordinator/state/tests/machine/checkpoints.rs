@@ -4,7 +4,7 @@ use muster_model::{
     Ack, CheckpointId, ExitStatus, GangPhase, JobDeadline, JobId, JobPhase, Millis, Rank, Reason,
     ReplicaId, Shards, TrainingReport, TrainingSettings, TrainingStep,
 };
-use muster_state::{Apply, Body, Goodput, ReplicaReport, ReportReplicas, Reported};
+use muster_state::{Body, Goodput, ReplicaReport, ReportReplicas, Reported};
 
 use crate::owners::announce;
 use crate::world::{Shape, World};
@@ -129,13 +129,11 @@ fn nothing_is_written_that_a_member_of_the_first_version_cannot_read() {
 fn running_with_signal() -> (World, JobId) {
     let mut world = World::with_nodes(&[1]);
     announce(&mut world, "0.3.0").expect("it may");
-    let Body::Apply(mut manifests) = world.create("ddp", &Shape::ddp(0)) else { unreachable!() };
-    let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+    let mut create = world.new_job("ddp", &Shape::ddp(0));
     create.gang.run_policy.active_deadline = Some(Millis::from_secs(100));
     create.gang.roles[0].pod.annotations.insert("muster.dev/signal".into(), "USR1@60".into());
-    world.command(Body::Apply(manifests));
+    let job = world.submit_job(create).unwrap();
     world.settle();
-    let job = world.state.job_id(&crate::world::key("ddp")).expect("it was created");
     save(&mut world, job, 0..1, 1);
     (world, job)
 }

@@ -238,15 +238,11 @@ fn job_that_selects_another_node() -> (World, NodeId, JobId) {
 
 fn annotate_as_per_node(world: &mut World) {
     let resource = "persistentvolumeclaims".to_owned();
-    let put = PutObject {
-        key: ObjectKey { resource, namespace: "default".into(), name: CLAIM.into() },
-        based_on: None,
-        uid: Uid("claim".into()),
-        json: r#"{"metadata": {"annotations": {"muster.dev/per-node": "Yes"}}}"#.into(),
-        held: false,
-        quota: None,
-        owner: None,
-    };
+    let put = PutObject::new(
+        ObjectKey { resource, namespace: "default".into(), name: CLAIM.into() },
+        Uid("claim".into()),
+        r#"{"metadata": {"annotations": {"muster.dev/per-node": "Yes"}}}"#.into(),
+    );
     world.command(Body::PutObject(put)).into_result().unwrap();
 }
 
@@ -640,20 +636,18 @@ fn merges(
         list_volume(&mut world, node, None, volume);
     }
     prepare(&mut world);
-    let mut body = world.create("train", &Shape::ddp(1));
-    let Body::Apply(manifests) = &mut body else { panic!("a job is applied") };
-    let Apply::Create(job) = &mut manifests[0] else { panic!("a job is created") };
+    let mut job = world.new_job("train", &Shape::ddp(1));
     for pod in job.gang.roles.iter_mut().map(|role| &mut role.pod) {
         let source = VolumeSource::Claim { name: CLAIM.into(), read_only: false, of_job: true };
         pod.volumes.push(Volume { name: String::new(), source });
         pod.containers[0].mounts.push(mount.clone());
     }
-    let Ok(Accepted::Applied(ids)) = world.command(body).into_result() else { panic!("refused") };
+    let id = world.submit_job(job).unwrap();
 
     [(); 2].map(|()| {
         while world.plan() {}
-        let replicas: Vec<_> = world.state.replicas_of(ids[0]).map(|(id, _)| id).collect();
-        assert_eq!(replicas.len(), 2, "{:#?}", world.state.job_view(ids[0]));
+        let replicas: Vec<_> = world.state.replicas_of(id).map(|(id, _)| id).collect();
+        assert_eq!(replicas.len(), 2, "{:#?}", world.state.job_view(id));
         let mut merges = Vec::new();
         for id in &replicas {
             let (_, ordered) = world.state.order(*id).unwrap();

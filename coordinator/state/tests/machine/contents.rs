@@ -5,7 +5,7 @@ use muster_model::{
     JobPhase, MissingRef, Namespace, NodeId, Rank, ReplicaId, RoleIndex, RunPolicy, SourceKind,
     SourceRef, Uid, Volume, VolumeSource, Wait,
 };
-use muster_state::{Accepted, Apply, Body, DeleteObject, Effect, Order, PutObject, Reply};
+use muster_state::{Accepted, Body, DeleteObject, Effect, Order, PutObject, Reply};
 
 use crate::world::{Shape, World};
 
@@ -17,13 +17,8 @@ fn put(world: &mut World, source: &SourceRef, json: &str) {
     let key = source.key(&Namespace::default_namespace());
     let based_on = world.state.tables().objects.version(&key);
     let put = PutObject {
-        key,
         based_on,
-        uid: Uid(format!("uid of {}", source.name)),
-        json: json.into(),
-        held: false,
-        quota: None,
-        owner: None,
+        ..PutObject::new(key, Uid(format!("uid of {}", source.name)), json.into())
     };
     assert_eq!(world.command(Body::PutObject(put)), Reply::Accepted(Accepted::Done));
 }
@@ -36,8 +31,7 @@ fn remove(world: &mut World, source: &SourceRef) {
 
 /// A master that reads a key of a Secret, and workers that read it, a whole ConfigMap, and a claim.
 fn submit(world: &mut World) -> JobId {
-    let Body::Apply(mut all) = world.create("reads", &Shape::ddp(2)) else { unreachable!() };
-    let Apply::Create(job) = &mut all[0] else { unreachable!() };
+    let mut job = world.new_job("reads", &Shape::ddp(2));
     let token = EnvVar {
         name: "TOKEN".into(),
         source: EnvSource::Key {
@@ -63,10 +57,7 @@ fn submit(world: &mut World) -> JobId {
         name: "data".into(),
         source: VolumeSource::Claim { name: "data".into(), read_only: false, of_job: false },
     });
-    match world.command(Body::Apply(all)) {
-        Reply::Accepted(Accepted::Applied(ids)) => ids[0],
-        other => panic!("{other:?}"),
-    }
+    world.submit_job(job).unwrap()
 }
 
 fn missing_refs(world: &World) -> Vec<MissingRef> {
@@ -109,6 +100,9 @@ fn a_gang_waits_for_what_its_pods_refer_to_and_all_ranks_read_the_same() {
     assert_eq!(missing_refs(&world), [no_key]);
     put(&mut world, &secret, r#"{"data": {"other": "eA==", "hf": "b25l"}}"#);
     assert_eq!(missing_refs(&world), []);
+    put(&mut world, &settings, "{");
+    assert!(matches!(missing_refs(&world)[..], [MissingRef::Malformed(_)]), "though optional");
+    remove(&mut world, &settings);
 
     // A change while the ranks prepare applies to the next generation.
     world.plan();

@@ -2,11 +2,12 @@
 
 use muster_model::package_pins::PackagePin;
 use muster_model::{
-    CudaVersion, Exit, ExitStatus, GangPhase, JobId, JobPhase, Millis, NodeId, NodeName, Rank,
-    ReplicaId, ResourceName, Resources, StartFailure,
+    CudaVersion, Exit, ExitStatus, GangPhase, JobId, JobPhase, Millis, NodeId, Rank, ReplicaId,
+    ResourceName, StartFailure,
 };
-use muster_state::{Accepted, Apply, Body, RegisterNode, Reported};
+use muster_state::Reported;
 
+use crate::downloads::report;
 use crate::world::{Shape, World};
 
 /// Places a gang of two on the first two nodes. Each node has one GPU and a driver for this version
@@ -16,42 +17,22 @@ fn placed(members: &str, drivers: &[Option<u32>]) -> (World, JobId) {
     for (index, driver) in drivers.iter().enumerate() {
         let name = format!("n{index}");
         let version = driver.map(|major| CudaVersion { major, minor: 0 });
-        let reply = world.command(Body::RegisterNode(RegisterNode {
-            name: NodeName::new(&name).unwrap(),
-            address: "10.0.0.1".into(),
-            capacity: Resources::new().with("cpu", 16_000).with("nvidia.com/gpu", 1),
-            labels: version.into_iter().flat_map(CudaVersion::labels).collect(),
-            version: "0.6.0".into(),
-            agent: name.as_str().into(),
-            cut_off: None,
-            peer_address: String::new(),
-            watch_address: None,
-            members: Vec::new(),
-        }));
-        let Ok(Accepted::Registered(id)) = reply.into_result() else { panic!("not registered") };
-        world.agents.entry(id).or_default().connected = true;
+        let labels = version.into_iter().flat_map(CudaVersion::labels).collect();
+        let id = world.register_with_gpus(&name, 1, "0.6.0", labels);
         world.cordon(id, index >= 2).unwrap();
     }
 
-    let mut body = world.create("job", &Shape::ddp(1));
-    let Body::Apply(steps) = &mut body else { panic!("not a creation") };
-    let Apply::Create(create) = &mut steps[0] else { panic!("not a creation") };
+    let mut create = world.new_job("job", &Shape::ddp(1));
     for role in &mut create.gang.roles {
         role.pod.containers[0].requests.set(ResourceName::nvidia_gpu(), 1);
     }
-    let Ok(Accepted::Applied(ids)) = world.command(body).into_result() else { panic!("refused") };
+    let id = world.submit_job(create).unwrap();
     world.plan();
     let nodes: Vec<NodeId> = world.agents.keys().copied().collect();
     for node in nodes {
         world.cordon(node, false).unwrap();
     }
-    (world, ids[0])
-}
-
-fn report(world: &mut World, job: JobId, rank: u32, change: Reported) {
-    let id = ReplicaId { job, rank: Rank(rank) };
-    let replica = world.state.replica(id).unwrap().clone();
-    world.report(replica.node, id, replica.fence, change);
+    (world, id)
 }
 
 fn nodes_of(world: &World, job: JobId) -> Vec<NodeId> {

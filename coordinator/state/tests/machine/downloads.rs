@@ -1,12 +1,10 @@
 //! Gangs that download what they mount, with the real scheduler.
 
-use std::collections::BTreeMap;
-
 use muster_model::{
     Exit, ExitStatus, GangPhase, HUB_WEIGHTS, JobId, JobPhase, Millis, ModelMount, ModelPin,
-    ModelSource, NodeId, NodeName, Rank, ReplicaId, ResourceName, Resources, StartFailure,
+    ModelSource, NodeId, Rank, ReplicaId, ResourceName, StartFailure,
 };
-use muster_state::{Accepted, Apply, Body, RegisterNode, Reported};
+use muster_state::Reported;
 
 use crate::world::{Shape, World};
 
@@ -18,36 +16,21 @@ fn source() -> ModelSource {
 fn placed() -> (World, JobId) {
     let mut world = World::with_scheduler(&[], "0.5.0");
     for name in ["n0", "n1", "n2"] {
-        let reply = world.command(Body::RegisterNode(RegisterNode {
-            name: NodeName::new(name).unwrap(),
-            address: "10.0.0.1".into(),
-            capacity: Resources::new().with("cpu", 16_000).with("nvidia.com/gpu", 1),
-            labels: BTreeMap::new(),
-            version: "0.5.0".into(),
-            agent: name.into(),
-            cut_off: None,
-            peer_address: String::new(),
-            watch_address: None,
-            members: Vec::new(),
-        }));
-        let Ok(Accepted::Registered(id)) = reply.into_result() else { panic!("not registered") };
-        world.agents.entry(id).or_default().connected = true;
+        world.register_with_gpus(name, 1, "0.5.0", Default::default());
     }
-    let mut body = world.create("job", &Shape::ddp(1));
-    let Body::Apply(steps) = &mut body else { panic!("not a creation") };
-    let Apply::Create(create) = &mut steps[0] else { panic!("not a creation") };
+    let mut create = world.new_job("job", &Shape::ddp(1));
     for role in &mut create.gang.roles {
         role.pod.containers[0].requests.set(ResourceName::nvidia_gpu(), 1);
         role.pod.add_model(&ModelMount { source: source(), path: "/data".into(), node: None });
     }
-    let Ok(Accepted::Applied(ids)) = world.command(body).into_result() else { panic!("refused") };
+    let id = world.submit_job(create).unwrap();
     world.cordon(NodeId(0), true).unwrap();
     world.plan();
     world.cordon(NodeId(0), false).unwrap();
-    (world, ids[0])
+    (world, id)
 }
 
-fn report(world: &mut World, job: JobId, rank: u32, change: Reported) {
+pub(crate) fn report(world: &mut World, job: JobId, rank: u32, change: Reported) {
     let id = ReplicaId { job, rank: Rank(rank) };
     let replica = world.state.replica(id).unwrap().clone();
     world.report(replica.node, id, replica.fence, change);

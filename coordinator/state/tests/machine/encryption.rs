@@ -5,8 +5,8 @@ use muster_model::{
     SourceKind, SourceRef, Timestamp, Uid, Wait,
 };
 use muster_state::{
-    Accepted, Apply, Body, Cipher, Encryption, EncryptionCommand, KeyId, Keys, Order, PutObject,
-    Reply, State, UNREADABLE_TYPE,
+    Accepted, Body, Cipher, Encryption, EncryptionCommand, KeyId, Keys, Order, PutObject, State,
+    UNREADABLE_TYPE,
 };
 use serde_json::{Value, json};
 
@@ -77,13 +77,8 @@ fn manifest() -> Value {
 
 fn put(world: &mut World, name: &str, manifest: &Value) -> Result<Accepted, Reason> {
     let put = PutObject {
-        key: key(name),
         based_on: world.state.tables().objects.version(&key(name)),
-        uid: Uid(name.into()),
-        json: manifest.to_string(),
-        held: false,
-        quota: None,
-        owner: None,
+        ..PutObject::new(key(name), Uid(name.into()), manifest.to_string())
     };
     world.command(Body::PutObject(put)).into_result()
 }
@@ -100,16 +95,15 @@ fn plain_records(state: &State) -> usize {
 
 /// Submits and places a job with an optional reference to the Secret `s`.
 fn place(world: &mut World, shape: &Shape) -> JobId {
-    let Body::Apply(mut all) = world.create("reads", shape) else { unreachable!() };
-    let Apply::Create(job) = &mut all[0] else { unreachable!() };
+    let mut job = world.new_job("reads", shape);
     for role in &mut job.gang.roles {
         let from =
             muster_model::EnvFrom { source: source("s"), prefix: String::new(), optional: true };
         role.pod.containers[0].env_from.push(from);
     }
-    let Reply::Accepted(Accepted::Applied(ids)) = world.command(Body::Apply(all)) else { panic!() };
+    let id = world.submit_job(job).unwrap();
     world.plan();
-    ids[0]
+    id
 }
 
 fn is_given_the_value(state: &State, job: JobId) -> bool {

@@ -1,33 +1,17 @@
 //! Faults of nodes, and the gangs that fail on them.
 
-use std::collections::BTreeMap;
-
 use muster_model::{
     ArrayPolicy, ConditionType, Exit, ExitStatus, JobId, JobPhase, NodeFault, NodeFaultKind,
-    NodeId, NodeName, Rank, ReplicaId, ResourceName, Resources, RestartPolicy, RunPolicy,
+    NodeId, Rank, ReplicaId, ResourceName, RestartPolicy, RunPolicy,
 };
-use muster_state::{Accepted, Apply, Body, NodeFaults, RegisterNode, Reported};
+use muster_state::{Body, NodeFaults, Reported};
 
 use crate::world::{Local, Shape, World};
 
 const XID: &str = "GPU 0 has reported XID 48";
 
 fn register(world: &mut World, name: &str, gpus: u64) -> NodeId {
-    let reply = world.command(Body::RegisterNode(RegisterNode {
-        name: NodeName::new(name).unwrap(),
-        address: "10.0.0.1".into(),
-        capacity: Resources::new().with("cpu", 16_000).with("nvidia.com/gpu", gpus),
-        labels: BTreeMap::new(),
-        version: "0".into(),
-        agent: name.into(),
-        cut_off: None,
-        peer_address: String::new(),
-        watch_address: None,
-        members: Vec::new(),
-    }));
-    let Ok(Accepted::Registered(id)) = reply.into_result() else { panic!("not registered") };
-    world.agents.entry(id).or_default().connected = true;
-    id
+    world.register_with_gpus(name, gpus, "0", Default::default())
 }
 
 /// Starts a job with one GPU for each replica on nodes `n0`, `n1` and so on.
@@ -36,15 +20,13 @@ fn start(version: &str, gpus: &[u64], shape: &Shape) -> (World, JobId) {
     for (index, gpus) in gpus.iter().enumerate() {
         register(&mut world, &format!("n{index}"), *gpus);
     }
-    let mut body = world.create("job", shape);
-    let Body::Apply(steps) = &mut body else { panic!("not a creation") };
-    let Apply::Create(create) = &mut steps[0] else { panic!("not a creation") };
+    let mut create = world.new_job("job", shape);
     for role in &mut create.gang.roles {
         role.pod.containers[0].requests.set(ResourceName::nvidia_gpu(), 1);
     }
-    let Ok(Accepted::Applied(ids)) = world.command(body).into_result() else { panic!("refused") };
+    let id = world.submit_job(create).unwrap();
     world.settle();
-    (world, ids[0])
+    (world, id)
 }
 
 fn without_restarts(workers: u32) -> Shape {

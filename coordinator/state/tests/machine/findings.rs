@@ -9,10 +9,10 @@ use muster_model::{
     ExitStatus, GangPhase, JobId, JobPhase, Millis, NodeId, ObjectKey, Rank, ReplicaId,
     TrainingReport, TrainingSettings, Uid,
 };
-use muster_state::{Apply, Body, PutObject, Reported};
+use muster_state::{Body, PutObject, Reported};
 use serde_json::{Value, json};
 
-use crate::world::{Shape, World, key};
+use crate::world::{Shape, World};
 
 #[derive(Clone, Copy)]
 enum Health {
@@ -58,16 +58,14 @@ impl Leader {
             world.command(Body::PutObject(put)).into_result().unwrap();
         }
 
-        let Body::Apply(mut manifests) = world.create("train", shape) else { unreachable!() };
-        let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+        let mut create = world.new_job("train", shape);
         let notify = if version == "0.6.0" { "finding:alarm,end" } else { "end" };
         create.manifest =
             json!({"metadata": {"annotations": {"muster.dev/notify": notify}}}).to_string();
         let annotations = &mut create.gang.roles[0].pod.annotations;
         annotations.extend(annotation.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        world.command(Body::Apply(manifests)).into_result().unwrap();
+        let job = world.submit_job(create).unwrap();
         world.settle();
-        let job = world.state.job_id(&key("train")).unwrap();
         Self { world, reports: Reports::default(), job }
     }
 

@@ -37,6 +37,7 @@ mod sequences;
 mod shared_gpus;
 mod steps;
 mod stored_schema;
+mod unreadable;
 mod updates;
 mod upgrades;
 mod usage;

@@ -6,10 +6,10 @@ use muster_model::{
     MergeTask, Millis, Rank, ReplicaId, RestartPolicy, SetAside, Shards, TrainingReport,
     TrainingStep,
 };
-use muster_state::{Apply, Body, Order, RegisterNode, Reported};
+use muster_state::{Body, Order, RegisterNode, Reported};
 
 use crate::owners::announce;
-use crate::world::{Shape, World, key};
+use crate::world::{Shape, World};
 
 const COMMAND_LINE: (&str, &str) = (ORIGIN, JobOrigin::COMMAND_LINE);
 
@@ -23,13 +23,11 @@ struct Start {
 fn submit(version: &str, shape: &Shape, annotations: &[(&str, &str)]) -> (World, ReplicaId) {
     let mut world = World::with_nodes(&[1]);
     announce(&mut world, version).unwrap();
-    let Body::Apply(mut manifests) = world.create("train", shape) else { unreachable!() };
-    let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+    let mut create = world.new_job("train", shape);
     for (key, value) in annotations {
         create.gang.roles[0].pod.annotations.insert((*key).to_owned(), (*value).to_owned());
     }
-    world.command(Body::Apply(manifests)).into_result().unwrap();
-    let job = world.state.job_id(&key("train")).unwrap();
+    let job = world.submit_job(create).unwrap();
     (world, ReplicaId { job, rank: Rank(0) })
 }
 
@@ -134,13 +132,11 @@ fn merge_tasks(versions: [&str; 2]) -> [Vec<Option<MergeTask>>; 2] {
     announce(&mut world, "0.4.0").unwrap();
     set_agent_versions(&mut world, &versions);
 
-    let Body::Apply(mut manifests) = world.create("train", &Shape::ddp(1)) else { unreachable!() };
-    let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+    let mut create = world.new_job("train", &Shape::ddp(1));
     for role in &mut create.gang.roles {
         role.pod.annotations.insert(FOLDER.to_owned(), format!("sha256:{}", "0".repeat(64)));
     }
-    world.command(Body::Apply(manifests)).into_result().unwrap();
-    let job = world.state.job_id(&key("train")).unwrap();
+    let job = world.submit_job(create).unwrap();
 
     [(); 2].map(|()| {
         world.plan();
@@ -277,13 +273,11 @@ fn auto_resume_on_an_old_agent_only_warns() {
     for (version, is_supported) in [("0.5.0", false), ("0.6.0", true)] {
         let mut world = World::with_scheduler(&[64], "0.6.0");
         set_agent_versions(&mut world, &[version]);
-        let Body::Apply(mut manifests) = world.create("train", &Shape::ddp(1)) else { panic!() };
-        let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+        let mut create = world.new_job("train", &Shape::ddp(1));
         create.gang.roles[1].pod.annotations.insert(AUTO_RESUME.into(), "true".into());
-        world.command(Body::Apply(manifests)).into_result().unwrap();
+        let job = world.submit_job(create).unwrap();
         world.settle();
 
-        let job = world.state.job_id(&key("train")).unwrap();
         assert_eq!(world.state.awaits_auto_resume(job), is_supported);
         let has_warned = world.state.events_of(job).any(|event| event.reason.0 == "AgentTooOld");
         assert_eq!(has_warned, !is_supported);

@@ -27,23 +27,14 @@ pub(crate) fn announce(world: &mut World, version: &str) -> Result<Accepted, Rea
 fn world() -> World {
     let mut world = World::with_nodes(&[4]);
     announce(&mut world, "0.2.0").unwrap();
-    let put = PutObject {
-        key: object("a"),
-        based_on: None,
-        uid: Uid("owner".into()),
-        json: "{}".into(),
-        held: false,
-        quota: None,
-        owner: None,
-    };
+    let put = PutObject::new(object("a"), Uid("owner".into()), "{}".into());
     world.command(Body::PutObject(put)).into_result().unwrap();
     world
 }
 
 fn job(world: &World, name: &str, manifest: &str) -> CreateJob {
-    let Body::Apply(mut all) = world.create(name, &Shape::ddp(0)) else { panic!("it applies") };
-    let Some(Apply::Create(job)) = all.pop() else { panic!("it creates") };
-    CreateJob { manifest: manifest.into(), uid: Uid(format!("uid of {name}")), ..*job }
+    let job = world.new_job(name, &Shape::ddp(0));
+    CreateJob { manifest: manifest.into(), uid: Uid(format!("uid of {name}")), ..job }
 }
 
 fn step(world: &World, step: Step) -> Body {
@@ -94,15 +85,7 @@ fn a_step_is_taken_whole_and_once() {
 fn objects_are_made_with_a_step_and_counted_by_the_phase_that_their_controller_gives_them() {
     let mut world = world();
     let part = |name: &str| PutOwned {
-        object: PutObject {
-            key: object(name),
-            based_on: None,
-            uid: Uid(format!("uid of {name}")),
-            json: OWNED_MANIFEST.into(),
-            held: false,
-            quota: None,
-            owner: None,
-        },
+        object: PutObject::new(object(name), Uid(format!("uid of {name}")), OWNED_MANIFEST.into()),
         status: Some("new".into()),
     };
 
@@ -166,15 +149,13 @@ fn a_job_that_a_finalizer_holds_stays_without_its_gang_until_that_lets_go() {
     let update = |world: &World, spec_changed| {
         let job = world.state.job(id).unwrap();
         Body::Apply(vec![Apply::Update(Box::new(UpdateJob {
-            key: job.key.clone(),
-            based_on: world.state.tables().jobs.version(&id).unwrap(),
-            manifest: "{}".into(),
-            managed: None,
-            gang: job.gang.clone(),
             spec_changed,
-            reopens: false,
-            held: false,
-            owner: None,
+            ..UpdateJob::new(
+                job.key.clone(),
+                world.state.tables().jobs.version(&id).unwrap(),
+                "{}".into(),
+                job.gang.clone(),
+            )
         }))])
     };
     let refused = world.command(update(&world, true));
@@ -230,13 +211,9 @@ fn what_a_controller_creates_belongs_to_the_user_who_owns_its_object() {
     announce(&mut world, "0.3.0").unwrap();
     let user = |name: &str| Some(UserName(name.into()));
     let put = |name: &str, based_on, owner| PutObject {
-        key: object(name),
         based_on,
-        uid: Uid(format!("uid of {name}")),
-        json: OWNED_MANIFEST.into(),
-        held: false,
-        quota: None,
         owner,
+        ..PutObject::new(object(name), Uid(format!("uid of {name}")), OWNED_MANIFEST.into())
     };
     let version = world.state.tables().objects.version(&object("a"));
     let takeover = PutObject { json: "{}".into(), ..put("a", version, user("alice")) };

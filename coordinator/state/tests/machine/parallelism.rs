@@ -3,6 +3,7 @@
 use muster_model::{ExitStatus, GangPhase, JobId, JobPhase, Rank, ReplicaId};
 use muster_state::{Body, CordonNode};
 
+use crate::arrays::end;
 use crate::owners::announce;
 use crate::world::{Shape, World};
 
@@ -20,11 +21,6 @@ fn submitted(cores: &[u64]) -> (World, JobId) {
 fn running(world: &World, job: JobId) -> Vec<u32> {
     let live = world.state.replicas_of(job).filter(|(_, replica)| !replica.phase.is_exited());
     live.map(|(id, _)| id.rank.0).collect()
-}
-
-fn end(world: &mut World, job: JobId, rank: u32, code: u8) {
-    world.end(ReplicaId { job, rank: Rank(rank) }, ExitStatus::Code(code));
-    world.settle();
 }
 
 #[test]

@@ -5,8 +5,8 @@ use muster_model::{
     ProviderIdentity, Rank, Reason, ReplicaId, Timestamp, TokenId, Uid,
 };
 use muster_state::{
-    Accepted, Apply, Basis, Body, CreateToken, IssueCredential, Order, Person, PersonChange,
-    PersonCommand, ProviderClaims, PutObject, RemoveToken, Restore, Token, TokenPurpose,
+    Basis, Body, CreateToken, IssueCredential, Order, Person, PersonChange, PersonCommand,
+    ProviderClaims, PutObject, RemoveToken, Restore, Token, TokenPurpose,
 };
 use serde_json::{Value, json};
 
@@ -99,13 +99,8 @@ fn token_names(world: &World) -> Vec<&str> {
 fn put(world: &mut World, resource: &str, name: &str, manifest: &Value) -> ObjectKey {
     let key = ObjectKey { resource: resource.into(), namespace: String::new(), name: name.into() };
     let put = PutObject {
-        based_on: None,
-        uid: Uid(format!("uid of {key}")),
-        key: key.clone(),
-        json: manifest.to_string(),
-        held: false,
-        quota: None,
         owner: Some(world.state.people().owner_name("ada")),
+        ..PutObject::new(key.clone(), Uid(format!("uid of {key}")), manifest.to_string())
     };
     world.command(Body::PutObject(put)).into_result().unwrap();
     key
@@ -116,14 +111,11 @@ fn stored(world: &World, key: &ObjectKey) -> Value {
 }
 
 fn submit_as_ada(world: &mut World, job: &str) -> JobId {
-    let Body::Apply(mut all) = world.create(job, &Shape::ddp(1)) else { unreachable!() };
-    let Apply::Create(create) = &mut all[0] else { unreachable!() };
+    let mut create = world.new_job(job, &Shape::ddp(1));
     create.owner = Some(person(world, "ada").1.owner);
-    let Ok(Accepted::Applied(ids)) = world.command(Body::Apply(all)).into_result() else {
-        panic!("the job is accepted");
-    };
+    let id = world.submit_job(create).unwrap();
     world.plan();
-    ids[0]
+    id
 }
 
 fn identity(world: &World, job: JobId) -> Identity {
@@ -339,7 +331,7 @@ fn a_removal_takes_the_name_out_of_everything_that_gives_a_right() {
         |users| json!({"metadata": {"annotations": {"muster.dev/allowed-users": users}}});
     let own = put(&mut world, "priorityclasses.scheduling.k8s.io", "a", &reserved("ada"));
     let shared = put(&mut world, "priorityclasses.scheduling.k8s.io", "b", &reserved("adam, ada"));
-    assert_eq!(world.state.mentions(&name("ada")).len(), 6);
+    assert_eq!(world.state.mentions(&name("ada")).unwrap().len(), 6);
 
     remove(&mut world, "ada").unwrap();
     assert!(token_names(&world).is_empty());

@@ -6,7 +6,7 @@ use muster_model::{
     Namespace, NodeId, Nomination, PreemptionCause, Rank, Reason, ReplicaId, RestartPolicy,
     RunPolicy, Victim,
 };
-use muster_state::{Accepted, Apply, Body, CreateJob, Order};
+use muster_state::{Accepted, CreateJob, Order};
 
 use crate::owners::announce;
 use crate::world::{Shape, World};
@@ -24,13 +24,11 @@ fn start(world: &mut World, name: &str, shape: &Shape) -> JobId {
 }
 
 fn start_changed(world: &mut World, name: &str, change: impl FnOnce(&mut CreateJob)) -> JobId {
-    let mut body = world.create(name, &Shape::ddp(0));
-    let Body::Apply(steps) = &mut body else { panic!("not a creation") };
-    let Apply::Create(create) = &mut steps[0] else { panic!("not a creation") };
-    change(create);
-    let Ok(Accepted::Applied(ids)) = world.command(body).into_result() else { panic!("refused") };
+    let mut create = world.new_job(name, &Shape::ddp(0));
+    change(&mut create);
+    let id = world.submit_job(create).unwrap();
     world.settle();
-    ids[0]
+    id
 }
 
 fn victim(world: &World, job: JobId, ranks: &[u32]) -> Victim {

@@ -316,15 +316,11 @@ fn pick(world: &World, number: u8) -> Option<NodeId> {
 
 fn add_priority_class(world: &mut World) {
     let resource = "priorityclasses.scheduling.k8s.io".into();
-    let put = PutObject {
-        key: ObjectKey { resource, namespace: String::new(), name: "urgent".into() },
-        based_on: None,
-        uid: Uid("urgent".into()),
-        json: r#"{"metadata": {"name": "urgent"}, "value": 100}"#.into(),
-        held: false,
-        quota: None,
-        owner: None,
-    };
+    let put = PutObject::new(
+        ObjectKey { resource, namespace: String::new(), name: "urgent".into() },
+        Uid("urgent".into()),
+        r#"{"metadata": {"name": "urgent"}, "value": 100}"#.into(),
+    );
     world.command(Body::PutObject(put)).into_result().expect("the class is new");
 }
 

@@ -13,9 +13,7 @@ use muster_model::{
     ExitStatus, JobId, JobKey, JobName, NodeId, NodeName, Rank, ReplicaId, Resources, Uid,
 };
 use muster_outputs::in_place::{Finding, Journal, Rival, Role, Source, Version};
-use muster_state::{
-    Apply, Body, ObservedRun, Owned, RecordCode, RegisterNode, Reported, Restore, State,
-};
+use muster_state::{Body, ObservedRun, Owned, RecordCode, RegisterNode, Reported, Restore, State};
 
 use crate::world::{Shape, World, key};
 
@@ -93,16 +91,13 @@ impl History {
             let node = world.register(name, 2);
             let known = world.state.node(node).unwrap().clone();
             world.command(Body::RegisterNode(RegisterNode {
-                name: NodeName::new(name).unwrap(),
-                address: known.address,
-                capacity: Resources::new().with("cpu", 2000),
-                labels: BTreeMap::new(),
                 version: version.into(),
                 agent: format!("agent of {name}"),
-                cut_off: None,
-                peer_address: String::new(),
-                watch_address: None,
-                members: Vec::new(),
+                ..RegisterNode::new(
+                    NodeName::new(name).unwrap(),
+                    known.address,
+                    Resources::new().with("cpu", 2000),
+                )
             }));
         }
         Self {
@@ -169,12 +164,10 @@ impl History {
             return;
         }
         let uid = Uid(format!("{:08x}-{name}", self.runs.len()));
-        let mut body = self.world.create(name, &Shape::ddp(0));
-        let Body::Apply(applies) = &mut body else { panic!("no submission") };
-        let Apply::Create(create) = &mut applies[0] else { panic!("no creation") };
+        let mut create = self.world.new_job(name, &Shape::ddp(0));
         create.uid = uid.clone();
         create.submit_dir = Some(FOLDER.into());
-        self.world.command(body).into_result().unwrap();
+        self.world.submit_job(create).unwrap();
         self.world.command(Body::RecordCode(Box::new(RecordCode {
             job: uid,
             code: self.config.to_string(),

@@ -488,12 +488,7 @@ fn a_retried_request_is_applied_once_and_answered_alike() {
     let Reply::Rejected(Reason::AlreadyExists { .. }) = world.request(None, create) else {
         panic!("another request for the same name is refused")
     };
-    let delete = Body::DeleteJob(DeleteJob {
-        key: key("ddp"),
-        uid: None,
-        unchanged_since: None,
-        grace: None,
-    });
+    let delete = Body::DeleteJob(DeleteJob::new(key("ddp")));
     let request = Some(RequestId(8, 8));
     let gone = world.request(request, delete.clone());
     assert!(matches!(gone, Reply::Accepted(Accepted::Deleted(_))));

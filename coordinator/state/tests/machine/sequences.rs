@@ -5,11 +5,11 @@ use muster_model::{
     Ack, CheckpointId, EnvSource, EnvVar, Generation, JobId, Millis, Rank, ReplicaId, Restore,
     Shards, TrainingReport, TrainingStep,
 };
-use muster_state::{Apply, Body, Reported, Training};
+use muster_state::{Reported, Training};
 
 use crate::checkpoints::{report_from, running};
 use crate::owners::announce;
-use crate::world::{Shape, World, key};
+use crate::world::{Shape, World};
 
 fn claim(round: u32) -> Option<TrainingClaim> {
     let command = format!("train {round}");
@@ -89,14 +89,12 @@ fn assert_refused_for_its_agent(world: &mut World, job: JobId) {
 fn a_job_from_the_checkpoint_of_another_does_not_train_on_an_old_agent() {
     let mut world = World::with_nodes(&[1]);
     announce(&mut world, "0.4.0").unwrap();
-    let Body::Apply(mut manifests) = world.create("ddp", &Shape::ddp(0)) else { unreachable!() };
-    let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+    let mut create = world.new_job("ddp", &Shape::ddp(0));
     let source = EnvSource::Value(r#"["/shared/step-00000004-g1"]"#.into());
     let variable = EnvVar { name: "MUSTER_RESUME_FROM".into(), source };
     create.gang.roles[0].pod.containers[0].env.push(variable);
-    world.command(Body::Apply(manifests)).into_result().unwrap();
+    let job = world.submit_job(create).unwrap();
 
-    let job = world.state.job_id(&key("ddp")).unwrap();
     assert_refused_for_its_agent(&mut world, job);
 }
 

@@ -3,42 +3,24 @@
 use std::collections::BTreeMap;
 
 use muster_model::annotations::GPU_SHARING;
-use muster_model::{
-    Action, Admission, JobId, NodeId, NodeName, Placement, ResourceName, Resources, Slot,
-};
-use muster_state::{Accepted, Apply, Body, RegisterNode};
+use muster_model::{Action, Admission, JobId, NodeId, Placement, ResourceName, Slot};
+use muster_state::Body;
 
 use crate::world::{Shape, World};
 
 /// Registers a node with two GPUs.
 fn register(world: &mut World, name: &str, can_share: bool) -> NodeId {
     let label = can_share.then(|| (GPU_SHARING.to_owned(), "true".to_owned()));
-    let reply = world.command(Body::RegisterNode(RegisterNode {
-        name: NodeName::new(name).unwrap(),
-        address: "10.0.0.1".into(),
-        capacity: Resources::new().with("cpu", 16_000).with("nvidia.com/gpu", 2),
-        labels: BTreeMap::from_iter(label),
-        version: "0".into(),
-        agent: name.into(),
-        cut_off: None,
-        peer_address: String::new(),
-        watch_address: None,
-        members: Vec::new(),
-    }));
-    let Ok(Accepted::Registered(id)) = reply.into_result() else { panic!("not registered") };
-    id
+    world.register_with_gpus(name, 2, "0", BTreeMap::from_iter(label))
 }
 
 /// Submits one replica with a share of a GPU, or else with a whole one.
 fn submit(world: &mut World, name: &str, share: Option<u16>) -> JobId {
-    let mut body = world.create(name, &Shape::ddp(0));
-    let Body::Apply(steps) = &mut body else { panic!("not a creation") };
-    let Apply::Create(create) = &mut steps[0] else { panic!("not a creation") };
+    let mut create = world.new_job(name, &Shape::ddp(0));
     let pod = &mut create.gang.roles[0].pod;
     pod.gpu_share = share;
     pod.containers[0].requests.set(ResourceName::nvidia_gpu(), share.is_none().into());
-    let Ok(Accepted::Applied(ids)) = world.command(body).into_result() else { panic!("refused") };
-    ids[0]
+    world.submit_job(create).unwrap()
 }
 
 fn bind(world: &mut World, job: JobId, node: NodeId, shared_gpu: Option<u16>) -> bool {

@@ -166,15 +166,11 @@ fn a_step_that_creates_a_claim_starts_when_another_node_begins_to_suit_the_train
     world.settle();
 
     let resource = "persistentvolumeclaims".to_owned();
-    let claim = muster_state::PutObject {
-        key: muster_model::ObjectKey { resource, namespace: "default".into(), name: CLAIM.into() },
-        based_on: None,
-        uid: muster_model::Uid("claim".into()),
-        json: "{}".into(),
-        held: false,
-        quota: None,
-        owner: None,
-    };
+    let claim = muster_state::PutObject::new(
+        muster_model::ObjectKey { resource, namespace: "default".into(), name: CLAIM.into() },
+        muster_model::Uid("claim".into()),
+        "{}".into(),
+    );
     world.command(Body::PutObject(claim)).into_result().unwrap();
     let mut steps = vec![step(0, 1), Step::new(training.gang(), StepRules::default())];
     for role in steps.iter_mut().flat_map(|step| &mut step.gang.roles) {

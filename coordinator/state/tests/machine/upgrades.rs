@@ -4,7 +4,7 @@ use muster_model::{
     ExitStatus, FileTemplate, NameRule, ObjectKey, RAY_LAUNCHER_PATH, Rank, ReplicaId,
     StartFailure, Template, Uid,
 };
-use muster_state::{AddMember, Apply, Body, Level, NodeTopology, PutObject, Reported, ViewInput};
+use muster_state::{AddMember, Body, Level, NodeTopology, PutObject, Reported, ViewInput};
 
 use crate::claims::register;
 use crate::owners::announce;
@@ -84,15 +84,11 @@ fn options_of_a_run_that_an_older_leader_would_ignore_are_refused() {
         let mut world = World::new();
         announce(&mut world, version).unwrap();
         let resource = "pipelineruns.muster.dev".into();
-        let put = PutObject {
-            key: ObjectKey { resource, namespace: "default".into(), name: "run".into() },
-            based_on: None,
-            uid: Uid("run".into()),
-            json: format!(r#"{{"spec":{spec}}}"#),
-            held: false,
-            quota: None,
-            owner: None,
-        };
+        let put = PutObject::new(
+            ObjectKey { resource, namespace: "default".into(), name: "run".into() },
+            Uid("run".into()),
+            format!(r#"{{"spec":{spec}}}"#),
+        );
         let result = world.command(Body::PutObject(put)).into_result();
         assert_eq!(result.is_ok(), is_accepted, "{version} {spec}");
     }
@@ -160,19 +156,16 @@ fn a_ray_job_needs_members_and_agents_of_0_4() {
     register(&mut world, node, "0.3.0");
     announce(&mut world, "0.3.0").unwrap();
 
-    let Body::Apply(mut manifests) = world.create("ray", &Shape::ddp(0)) else { unreachable!() };
-    let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+    let mut create = world.new_job("ray", &Shape::ddp(0));
     create.gang.roles[0].files.push(FileTemplate {
         path: RAY_LAUNCHER_PATH.to_owned(),
         mode: 0o444,
         content: Template::text(String::new()),
     });
-    let key = create.key.clone();
-    assert!(world.command(Body::Apply(manifests.clone())).into_result().is_err());
+    assert!(world.submit_job(create.clone()).is_err());
     announce(&mut world, "0.4.0").unwrap();
-    world.command(Body::Apply(manifests)).into_result().unwrap();
+    let job = world.submit_job(create).unwrap();
 
-    let job = world.state.job_id(&key).unwrap();
     let affinity =
         |world: &World| world.state.job_view(job).unwrap().roles.remove(0).rules.affinity;
     assert_eq!(affinity(&world).unwrap()[0].names, [NameRule::IsNot("n0".to_owned())]);

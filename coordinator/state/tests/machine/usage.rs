@@ -4,8 +4,8 @@ use muster_model::{
     ExitStatus, GpuVendor, JobId, Millis, Rank, ReplicaId, Resources, Timestamp, UserName,
 };
 use muster_state::{
-    Apply, Body, EndReason, Grouping, Period, RegisterNode, State, UsageLimits, UsageQuery,
-    UsageRecord, UsageSummary,
+    Body, EndReason, Grouping, Period, RegisterNode, State, UsageLimits, UsageQuery, UsageRecord,
+    UsageSummary,
 };
 
 use crate::owners::announce;
@@ -77,15 +77,14 @@ fn start(world: &mut World, name: &str, shape: &Shape) -> JobId {
 }
 
 fn start_on(vendor: GpuVendor, world: &mut World, name: &str, shape: &Shape) -> JobId {
-    let Body::Apply(mut manifests) = world.create(name, shape) else { unreachable!("it applies") };
-    let Apply::Create(create) = &mut manifests[0] else { unreachable!("it creates") };
+    let mut create = world.new_job(name, shape);
     create.uid.0 = name.into();
     create.owner = Some(UserName("alice".into()));
     for role in &mut create.gang.roles {
         role.pod.containers[0].requests =
             Resources::new().with("cpu", 1000).with(vendor.resource(), 1);
     }
-    world.command(Body::Apply(manifests)).into_result().unwrap();
+    world.submit_job(create).unwrap();
     world.settle();
     world.state.job_id(&key(name)).unwrap()
 }

@@ -258,6 +258,23 @@ impl World {
         self.register_agent(name, &agent, cores).unwrap_or_else(|reason| panic!("{reason}"))
     }
 
+    /// Registers a node with 16 cores and some GPUs.
+    pub(crate) fn register_with_gpus(
+        &mut self,
+        name: &str,
+        gpus: u64,
+        version: &str,
+        labels: BTreeMap<String, String>,
+    ) -> NodeId {
+        let capacity = Resources::new().with("cpu", 16_000).with("nvidia.com/gpu", gpus);
+        let node = RegisterNode::new(NodeName::new(name).unwrap(), "10.0.0.1".into(), capacity);
+        let node = RegisterNode { labels, version: version.into(), agent: name.into(), ..node };
+        let reply = self.command(Body::RegisterNode(node)).into_result();
+        let Ok(Accepted::Registered(id)) = reply else { panic!("not registered") };
+        self.agents.entry(id).or_default().connected = true;
+        id
+    }
+
     /// Registers a node for an agent of the given id.
     pub(crate) fn register_agent(
         &mut self,
@@ -294,26 +311,27 @@ impl World {
 
     pub(crate) fn try_submit(&mut self, name: &str, shape: &Shape) -> Result<JobId, Reason> {
         self.uids += 1;
-        let body = self.create(name, shape);
-        match self.command(body).into_result()? {
+        self.submit_job(self.new_job(name, shape))
+    }
+
+    pub(crate) fn submit_job(&mut self, job: CreateJob) -> Result<JobId, Reason> {
+        match self.command(Body::Apply(vec![Apply::Create(Box::new(job))])).into_result()? {
             Accepted::Applied(ids) => Ok(ids[0]),
             other => panic!("{other:?}"),
         }
     }
 
     pub(crate) fn create(&self, name: &str, shape: &Shape) -> Body {
-        Body::Apply(vec![Apply::Create(Box::new(CreateJob {
-            key: key(name),
-            uid: Uid(format!("uid-{}-{name}", self.uids)),
-            manifest: "{}".into(),
-            managed: String::new(),
-            gang: shape.gang(),
-            submit_dir: None,
-            external: false,
-            held: false,
-            warnings: Vec::new(),
-            owner: None,
-        }))])
+        Body::Apply(vec![Apply::Create(Box::new(self.new_job(name, shape)))])
+    }
+
+    pub(crate) fn new_job(&self, name: &str, shape: &Shape) -> CreateJob {
+        CreateJob::new(
+            key(name),
+            Uid(format!("uid-{}-{name}", self.uids)),
+            "{}".into(),
+            shape.gang(),
+        )
     }
 
     /// Runs one round of the scheduler, and returns whether it did anything. Nothing has changed
@@ -479,13 +497,7 @@ impl World {
     }
 
     pub(crate) fn delete(&mut self, name: &str) -> Result<Accepted, Reason> {
-        self.command(Body::DeleteJob(DeleteJob {
-            key: key(name),
-            uid: None,
-            unchanged_since: None,
-            grace: None,
-        }))
-        .into_result()
+        self.command(Body::DeleteJob(DeleteJob::new(key(name)))).into_result()
     }
 
     pub(crate) fn suspend(&mut self, name: &str, suspend: bool) -> Result<Accepted, Reason> {
@@ -508,15 +520,8 @@ impl World {
         change(&mut gang);
         let based_on = self.state.tables_of(id).jobs.version(&id).expect("indexed");
         let update = UpdateJob {
-            key: key(name),
-            based_on,
-            manifest: "{}".into(),
-            managed: None,
-            gang,
             spec_changed: true,
-            reopens: false,
-            held: false,
-            owner: None,
+            ..UpdateJob::new(key(name), based_on, "{}".into(), gang)
         };
         self.command(Body::Apply(vec![Apply::Update(Box::new(update))])).into_result()
     }

@@ -18,12 +18,7 @@ fn set_alias(world: &mut World, version: &str) {
     model.set_alias("best", version).unwrap();
     let put = PutObject {
         based_on: world.member.state.tables().objects.version(&model.key),
-        uid: Uid("net".into()),
-        json: model.to_json(),
-        key: model.key,
-        held: false,
-        quota: None,
-        owner: None,
+        ..PutObject::new(model.key.clone(), Uid("net".into()), model.to_json())
     };
     world.member.command(Body::PutObject(put)).into_result().unwrap();
 }
