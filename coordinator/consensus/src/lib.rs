@@ -75,4 +75,4 @@ pub use membership::{Change, Error as MembershipError, Membership, Step};
 pub use message::Message;
 pub use node::{Error as NodeError, Node, SnapshotOutcome, SnapshotRequest};
 pub use ready::{Persisted, ReadReady, Ready, Write};
-pub use status::{Leadership, PeerStatus, ReplicationState, Role, Status};
+pub use status::{Leadership, PeerStatus, Role, Status};

@@ -5,7 +5,6 @@
 //! have no vote. The encoded form is stored in snapshots and logs, so it is versioned.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use protobuf::Message as _;
 use raft::eraftpb as pb;
@@ -204,25 +203,6 @@ impl Membership {
         state.set_learners_next(list(&self.learners_next));
         state.auto_leave = self.auto_leave;
         state
-    }
-}
-
-impl fmt::Display for Membership {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |set: &BTreeSet<MemberId>| {
-            set.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
-        };
-        write!(f, "voters {}", list(&self.voters))?;
-        if self.is_joint() {
-            write!(f, "; outgoing {}", list(&self.outgoing))?;
-        }
-        if !self.learners.is_empty() {
-            write!(f, "; learners {}", list(&self.learners))?;
-        }
-        if !self.learners_next.is_empty() {
-            write!(f, "; next learners {}", list(&self.learners_next))?;
-        }
-        Ok(())
     }
 }
 

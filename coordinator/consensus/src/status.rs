@@ -1,6 +1,6 @@
 //! The status of a node.
 
-use raft::{ProgressState, RawNode, StateRole};
+use raft::{RawNode, StateRole};
 
 use crate::ids::{Index, MemberId, Term};
 use crate::log::MemoryLog;
@@ -65,21 +65,8 @@ pub struct PeerStatus {
     pub matched: Index,
     /// The next entry to send.
     pub next: Index,
-    /// How entries are sent.
-    pub replication: ReplicationState,
     /// Whether a message from it arrived within the shortest election timeout.
     pub active: bool,
-}
-
-/// How a leader sends entries to a member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReplicationState {
-    /// One message at a time, until it is known where the logs agree.
-    Probe,
-    /// A stream of messages.
-    Replicate,
-    /// Nothing, until a snapshot has arrived.
-    Snapshot,
 }
 
 impl Leadership {
@@ -110,11 +97,6 @@ impl Status {
                     id: MemberId(*id),
                     matched: Index(progress.matched),
                     next: Index(progress.next_idx),
-                    replication: match progress.state {
-                        ProgressState::Probe => ReplicationState::Probe,
-                        ProgressState::Replicate => ReplicationState::Replicate,
-                        ProgressState::Snapshot => ReplicationState::Snapshot,
-                    },
                     active: is_active(MemberId(*id)),
                 })
                 .collect();

@@ -182,11 +182,6 @@ impl Hub {
         self.submissions.load(Ordering::Relaxed)
     }
 
-    /// Requests a new plan.
-    pub fn request_plan(&self) {
-        self.plan.notify_one();
-    }
-
     /// Creates the inbox of a node's session. An earlier session of the node receives no more
     /// changes and must end.
     pub fn attach_session(&self, node: NodeId) -> (Arc<Inbox<SessionChanges>>, Replaced) {

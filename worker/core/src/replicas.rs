@@ -194,11 +194,6 @@ impl Replicas {
         replica.is_some_and(|replica| matches!(replica.stage, Stage::Starting | Stage::Running))
     }
 
-    /// Whether any replica has not ended.
-    pub fn any_live(&self) -> bool {
-        self.known.values().any(|replica| !matches!(replica.stage, Stage::Exited(_)))
-    }
-
     /// Returns reports of the whole state, for a coordinator that may have missed some.
     pub fn reports(&self) -> Vec<Action> {
         let mut actions = Vec::new();

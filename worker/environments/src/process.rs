@@ -1,8 +1,6 @@
 //! Process identity. Pids are reused, so a process is identified by its pid and its start time
 //! (field 22 of `/proc/PID/stat`, see proc(5)).
 
-use std::fmt;
-
 use muster_disk::ProcessStat;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
@@ -57,12 +55,6 @@ impl ProcessId {
     pub(crate) fn from_file_name(name: &str) -> Option<Self> {
         let (pid, start) = name.split_once('-')?;
         Some(Self { pid: pid.parse().ok()?, start: start.parse().ok()? })
-    }
-}
-
-impl fmt::Display for ProcessId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.pid.fmt(f)
     }
 }
 

@@ -178,18 +178,6 @@ pub fn first_torch_after_cuda(cuda: u32) -> Option<&'static str> {
     }
 }
 
-impl fmt::Display for TorchBackend {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Index => f.write_str("index"),
-            Self::Cpu => f.write_str("cpu"),
-            Self::Cuda { driver } => write!(f, "cuda for driver {driver}"),
-            Self::Rocm { architecture } => write!(f, "rocm for {architecture}"),
-            Self::Build(name) | Self::Named(name) => f.write_str(name),
-        }
-    }
-}
-
 impl Recipe {
     pub(crate) fn new(
         requirements: &[Requirement],

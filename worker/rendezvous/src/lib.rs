@@ -59,4 +59,3 @@ pub use protocol::Limit;
 pub use reservation::Reservation;
 pub use server::{Server, ServerHandle};
 pub use stats::Stats;
-pub use store::Wait;

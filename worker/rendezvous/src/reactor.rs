@@ -96,7 +96,8 @@ impl<'a> Reactor<'a> {
             for event in events.drain(..) {
                 match event.data.u64() {
                     LISTENER_TOKEN => self.accept(),
-                    WAKEUP_TOKEN => self.answer_queries(),
+                    // Only a request to stop wakes the thread.
+                    WAKEUP_TOKEN => {}
                     GATE_TOKEN => self.gate.as_mut().map_or(Ok(()), Gate::read_ready)?,
                     token => self.serve(ConnectionId::from(token)),
                 }
@@ -144,17 +145,6 @@ impl<'a> Reactor<'a> {
             };
             self.refused += 1;
             self.reporter.report(refusal);
-        }
-    }
-
-    fn answer_queries(&mut self) {
-        let mut count = [0; 8];
-        // This only resets the eventfd. The pending queries are handled whatever the result.
-        let _ = rustix::io::read(self.shared.wakeup_fd(), &mut count);
-        for query in self.shared.take_queries() {
-            let waits = self.context.store.longest_waits(query.limit);
-            // The caller may have stopped waiting.
-            let _ = query.reply.try_send(waits);
         }
     }
 

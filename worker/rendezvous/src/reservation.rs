@@ -1,6 +1,6 @@
 //! A port that is bound ahead of being served.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::io::Errno;
@@ -86,19 +86,5 @@ impl Reservation {
 impl AsFd for Reservation {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
-    }
-}
-
-/// Takes over an already bound listener.
-impl TryFrom<TcpListener> for Reservation {
-    type Error = Error;
-
-    fn try_from(listener: TcpListener) -> Result<Self, Error> {
-        let start = |source| Error::start("taking over the socket", source);
-        listener.set_nonblocking(true).map_err(start)?;
-        let port = listener.local_addr().map_err(start)?.port();
-        let socket = OwnedFd::from(listener);
-        set_tcp_nodelay(&socket, true).map_err(|errno| start(errno.into()))?;
-        Ok(Self { socket, port })
     }
 }

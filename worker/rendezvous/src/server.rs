@@ -2,23 +2,19 @@
 
 use std::fmt;
 use std::io;
-use std::mem;
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
-use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, eventfd};
 
 use crate::event::{Event, Reporter};
 use crate::reactor::{Epoll, Reactor, Setup};
 use crate::stats::SharedStats;
 use crate::store::Rules;
-use crate::{Error, Options, Reservation, Stats, Wait};
+use crate::{Error, Options, Reservation, Stats};
 
 /// The entry point for starting a server; see [`Server::start`].
 #[derive(Debug)]
@@ -37,23 +33,12 @@ pub struct ServerHandle {
 pub(crate) struct Shared {
     pub(crate) stats: SharedStats,
     stop: AtomicBool,
-    queries: Mutex<Vec<WaitsQuery>>,
-    /// An eventfd that wakes the thread to check the other fields.
+    /// An eventfd that wakes the thread to check `stop`.
     wakeup_fd: OwnedFd,
-}
-
-/// A request for up to `limit` of the keys that connections wait for.
-#[derive(Debug)]
-pub(crate) struct WaitsQuery {
-    pub(crate) limit: usize,
-    pub(crate) reply: SyncSender<Vec<Wait>>,
 }
 
 /// The thread needs little stack: its largest frame holds the slices for `sendmsg`.
 const STACK_BYTES: usize = 256 << 10;
-
-/// How often a caller that waits for a reply checks that the server is still running.
-const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Server {
     /// Serves a reserved port on a thread of its own.
@@ -64,7 +49,6 @@ impl Server {
         let shared = Arc::new(Shared {
             stats: SharedStats::default(),
             stop: AtomicBool::new(false),
-            queries: Mutex::default(),
             wakeup_fd,
         });
 
@@ -115,21 +99,6 @@ impl ServerHandle {
         self.shared.stats.read()
     }
 
-    /// Returns up to `limit` of the keys that connections wait for, longest wait first. In a hung
-    /// rendezvous they identify the missing ranks.
-    pub fn waits(&self, limit: usize) -> Vec<Wait> {
-        let (reply, replies) = sync_channel(1);
-        self.shared.submit(WaitsQuery { limit, reply });
-        loop {
-            match replies.recv_timeout(LIVENESS_CHECK_INTERVAL) {
-                Ok(waits) => return waits,
-                // The server may have stopped before it saw the query.
-                Err(RecvTimeoutError::Timeout) if self.is_running() => {}
-                Err(_) => return Vec::new(),
-            }
-        }
-    }
-
     /// Whether the server's thread is still running.
     pub fn is_running(&self) -> bool {
         self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
@@ -173,15 +142,6 @@ impl Shared {
 
     pub(crate) fn should_stop(&self) -> bool {
         self.stop.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn take_queries(&self) -> Vec<WaitsQuery> {
-        mem::take(&mut *self.queries.lock())
-    }
-
-    fn submit(&self, query: WaitsQuery) {
-        self.queries.lock().push(query);
-        self.wake();
     }
 
     fn wake(&self) {

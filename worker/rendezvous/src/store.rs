@@ -11,12 +11,10 @@ mod waits;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::time::Instant;
 
 pub(crate) use inits::Rules;
 use inits::{Access, Inits, Membership, SHARED_SPACE, SpaceId};
 use keyspace::Keyspace;
-pub use waits::Wait;
 use waits::{Waits, Wake};
 
 use crate::ledger::{BLOB_OVERHEAD_BYTES, Blob, MemoryBudget};
@@ -169,11 +167,6 @@ impl Store {
             self.rounds.retain(|(round, _)| *round != space);
             self.waits.forget(space);
         }
-    }
-
-    /// Returns up to `limit` of the keys that connections wait for, longest wait first.
-    pub(crate) fn longest_waits(&self, limit: usize) -> Vec<Wait> {
-        self.waits.longest(limit, Instant::now())
     }
 
     pub(crate) fn waiting(&self) -> usize {

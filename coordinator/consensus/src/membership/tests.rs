@@ -57,7 +57,6 @@ fn possible_membership() -> impl Strategy<Value = Membership> {
 fn a_joint_membership_survives_both_byte_forms() {
     assert_eq!(Membership::from_bytes(&joint().to_bytes()), Ok(joint()));
     assert_eq!(Membership::from_raft(&joint().to_raft()), joint());
-    assert_eq!(joint().to_string(), "voters 1 2 3; outgoing 1 2 4 6; learners 5; next learners 4");
 }
 
 #[test]

@@ -1,7 +1,4 @@
-use muster_model::{
-    Attempt, ContainerSpec, Generation, JobId, JobKey, JobKind, JobName, Namespace, Naming,
-    PodSpec, Rank, RestartPolicy, RoleIndex, RoleName, RoleSpec, Timestamp, Uid,
-};
+use muster_model::{Attempt, Generation, JobId, Rank, Timestamp};
 use proptest::prelude::*;
 
 use super::*;
@@ -13,56 +10,9 @@ fn fence(generation: u32) -> Fence {
 }
 
 fn spec(id: ReplicaId, fence: Fence) -> Box<LaunchSpec> {
-    let pod = PodSpec {
-        containers: vec![ContainerSpec::default()],
-        termination_grace: Millis(30_000),
-        ..PodSpec::default()
-    };
-
-    Box::new(LaunchSpec {
-        id,
-        fence,
-        job_uid: Uid("u".into()),
-        job: JobKey {
-            namespace: Namespace::default_namespace(),
-            kind: JobKind("PyTorchJob".into()),
-            name: JobName::new("ddp").unwrap(),
-        },
-        name: "ddp-master-0".into(),
-        short_name: "master-0".into(),
-        role_index: RoleIndex(0),
-        index_in_role: 0,
-        role: RoleSpec {
-            name: RoleName("Master".into()),
-            replicas: 1,
-            restart: RestartPolicy::OnFailure,
-            pod,
-            env: Vec::new(),
-            main_env: Vec::new(),
-            files: Vec::new(),
-            processes: 1,
-            naming: Naming::default(),
-            serves: false,
-        },
-        naming: Vec::new(),
-        gang_size: 1,
-        replicas_on_node: 1,
-        holds_store: true,
-        store_access: muster_model::StoreAccess::default(),
-        reserves_port: false,
-        witnesses: Vec::new(),
-        watcher: None,
-        fetch_from: None,
-        shared_gpu: None,
-        only_node: false,
-        downloads: Default::default(),
-        claims: Default::default(),
-        metrics: None,
-        account: None,
-        submit_dir: None,
-        deadline: None,
-        contents: Vec::new(),
-    })
+    let mut spec = LaunchSpec { id, fence, ..crate::launch::test_spec() };
+    spec.role.pod.termination_grace = Millis(30_000);
+    Box::new(spec)
 }
 
 fn context(generation: u32) -> GenerationContext {
@@ -232,7 +182,6 @@ fn a_held_replica_that_is_stopped_never_starts() {
 fn adopted_replicas_are_reported_as_the_runtime_found_them() {
     let mut replicas = Replicas::new();
     replicas.adopt(*spec(ID, fence(1)), Some(Observation::Running), Vec::new());
-    assert!(replicas.any_live());
     assert_eq!(replicas.reports(), [Action::Report(ID, fence(1), Observation::Running)]);
     assert_eq!(replicas.apply_orders(true, [(ID, fence(1), Order::Run(context(1)))]), []);
 }

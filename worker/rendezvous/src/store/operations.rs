@@ -1,7 +1,5 @@
 //! The implementation of each operation.
 
-use std::time::Instant;
-
 use super::inits::{Access, Process, SpaceId};
 use super::keyspace::{CompareOutcome, Keyspace};
 use super::waits::{Goal, Wake};
@@ -143,7 +141,7 @@ impl Store {
 
     fn park(&mut self, session: &mut Session, goal: Goal, keys: Vec<(SpaceId, Blob)>) {
         session.waiting = true;
-        self.waits.park(session.id, goal, keys, Instant::now(), &self.ledger);
+        self.waits.park(session.id, goal, keys, &self.ledger);
     }
 
     pub(super) fn cancel_wait(&mut self, caller: Caller<'_>) {

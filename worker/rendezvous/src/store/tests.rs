@@ -329,14 +329,14 @@ fn nothing_is_held_when_all_is_deleted_and_everyone_has_left() {
     fixture.execute(a, &list(11, &[b"/a", b"1", b"/b", b"2"], 2));
     fixture.execute(a, &push(b"/q", b"value"));
     fixture.execute(b, &wait(&[b"/x", b"/y"]));
-    assert_eq!(fixture.store.longest_waits(9).len(), 2);
+    assert_eq!(fixture.store.waiting(), 1);
     fixture.execute(a, &op(8, &[b"/a"]));
     fixture.execute(a, &op(8, &[b"/b"]));
     fixture.execute(a, &op(15, &[b"/q"]));
     fixture.leave(b);
     fixture.leave(a);
     assert_eq!(fixture.ledger.used(), 0);
-    assert_eq!(fixture.store.longest_waits(9), []);
+    assert_eq!(fixture.store.waiting(), 0);
 }
 
 #[test]

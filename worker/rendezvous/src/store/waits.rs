@@ -5,7 +5,6 @@
 //! are ordered by arrival.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::{Duration, Instant};
 
 use super::inits::SpaceId;
 use crate::ledger::{Blob, Charge, MemoryBudget};
@@ -54,22 +53,10 @@ pub(crate) enum Wake {
 #[derive(Debug)]
 struct Parked {
     ticket: Ticket,
-    since: Instant,
     /// The number of keys that are not satisfied yet.
     missing: usize,
     keys: Vec<(SpaceId, Blob)>,
     _charge: Charge,
-}
-
-/// A key that connections are waiting for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wait {
-    /// The key, converted lossily to UTF-8.
-    pub key: String,
-    /// How many connections wait for it.
-    pub connections: usize,
-    /// How long the first of them has waited.
-    pub longest: Duration,
 }
 
 /// The memory that waiting for one key costs, in addition to the key.
@@ -92,7 +79,6 @@ impl Waits {
         connection: ConnectionId,
         goal: Goal,
         mut keys: Vec<(SpaceId, Blob)>,
-        since: Instant,
         ledger: &MemoryBudget,
     ) {
         self.cancel(connection);
@@ -104,7 +90,7 @@ impl Waits {
             waiters.insert(ticket, waiter).is_none()
         });
         let charge = ledger.charge(keys.len() * WAIT_OVERHEAD_BYTES);
-        let parked = Parked { ticket, since, missing: keys.len(), keys, _charge: charge };
+        let parked = Parked { ticket, missing: keys.len(), keys, _charge: charge };
         self.by_connection.insert(connection, parked);
     }
 
@@ -167,30 +153,6 @@ impl Waits {
     /// Removes the waiter table of a retired namespace.
     pub(crate) fn forget(&mut self, space: SpaceId) {
         self.by_key.remove(&space);
-    }
-
-    /// Returns up to `limit` of the keys that connections wait for, longest wait first.
-    pub(crate) fn longest(&self, limit: usize, now: Instant) -> Vec<Wait> {
-        let mut found: Vec<_> = self
-            .by_key
-            .values()
-            .flatten()
-            .filter_map(|(key, waiters)| {
-                let first = waiters.values().next()?;
-                let since = self.by_connection.get(&first.connection)?.since;
-                Some((since, key, waiters.len()))
-            })
-            .collect();
-        found.sort_by(|a, b| (a.0, a.1.as_slice()).cmp(&(b.0, b.1.as_slice())));
-        found
-            .into_iter()
-            .take(limit)
-            .map(|(since, key, connections)| Wait {
-                key: String::from_utf8_lossy(key.as_slice()).into_owned(),
-                connections,
-                longest: now.saturating_duration_since(since),
-            })
-            .collect()
     }
 }
 

@@ -143,11 +143,4 @@ fn a_port_is_nobody_elses_and_a_taken_one_is_left_alone() {
     let port = first.port();
     drop(first);
     assert_eq!(Reservation::bind(Some(port)).expect("a free port").port(), port);
-    let listener = TcpListener::bind((localhost(), 0)).expect("a free port");
-    let port = listener.local_addr().expect("an address").port();
-    let reservation = Reservation::try_from(listener).expect("it is a socket");
-    let _server = Server::start(reservation, Options::default()).expect("a server");
-    let mut client = Client::connect((localhost(), port).into());
-    client.send(VALIDATE);
-    client.expect_replies(b"");
 }

@@ -142,14 +142,11 @@ fn a_wait_is_answered_when_another_client_sets_the_key() {
     let mut other = fixture.client();
     waiter.expect(&wait(&[b"/a", b"/b"]), b"");
     fixture.until("the wait", |stats| stats.waiting == 1);
-    let waits = fixture.server.waits(1);
-    assert_eq!((waits.len(), waits[0].connections), (1, 1));
-    assert!(["/a", "/b"].contains(&waits[0].key.as_str()));
     other.expect(&set(b"/a", b"x"), b"");
     waiter.expect_replies(b"");
     other.expect(&add(b"/b", 0), &word(0));
     assert_eq!(waiter.read(1), STOP);
-    assert_eq!(fixture.server.waits(9), []);
+    fixture.until("the end of the wait", |stats| stats.waiting == 0);
 }
 
 #[test]
