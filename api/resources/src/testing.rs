@@ -1,10 +1,15 @@
 //! Test manifests and helpers for admitting them.
 
-use muster_model::{EnvTemplate, FileTemplate, Namespace, Peer, Rank, Roster, Template, Variable};
+use std::sync::LazyLock;
+
+use muster_model::{
+    Conditions, EnvTemplate, FileTemplate, Namespace, Peer, Rank, Roster, Template, Timestamp, Uid,
+    Variable,
+};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Admission, AdmitContext, Admitted, Rejection, Resource, Runtimes, parse_documents,
+    Admission, AdmitContext, Admitted, JobView, Rejection, Resource, Runtimes, parse_documents,
     replica_labels, selector,
 };
 
@@ -17,6 +22,27 @@ pub(crate) fn context() -> AdmitContext {
         pod_groups: [].into(),
         pod_defaults: Vec::new(),
         services: [].into(),
+    }
+}
+
+/// A job that has not started.
+pub(crate) fn job_view<'j>(job: &'j Admitted, conditions: &'j Conditions) -> JobView<'j> {
+    static UID: LazyLock<Uid> = LazyLock::new(|| Uid("u".into()));
+    JobView {
+        key: &job.key,
+        manifest: &job.manifest,
+        uid: &UID,
+        created: Timestamp(0),
+        deleting: None,
+        resource_version: 1,
+        spec_generation: 1,
+        conditions,
+        started: None,
+        completed: None,
+        ready: None,
+        is_queued: false,
+        progress: None,
+        roles: Vec::new(),
     }
 }
 

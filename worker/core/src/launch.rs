@@ -18,6 +18,8 @@ pub use base::{
 };
 pub use command::{StartDirectory, argv, candidates, command_and_args, start_directory};
 pub use content::{ProjectedFile, logins, projected_files};
+#[cfg(test)]
+pub(crate) use environment::tests::spec as test_spec;
 pub use environment::{
     Inputs, NodeFacts, ProgressEndpoint, Toolbox, compose, fill, value_of, visibility_variables,
 };

@@ -1,8 +1,8 @@
 use muster_model::annotations::PACKAGES;
-use muster_model::{Condition, ConditionType, Conditions, Roster, Timestamp, Uid};
+use muster_model::{Condition, ConditionType, Conditions, Roster, Timestamp};
 
 use super::*;
-use crate::testing::{admit, admitted, context, errors, warnings, with, yaml};
+use crate::testing::{admit, admitted, context, errors, job_view, warnings, with, yaml};
 use crate::{AdmitContext, RoleCounts};
 
 const HEAD_GROUP: &str = "spec.rayClusterSpec.headGroupSpec";
@@ -169,20 +169,8 @@ fn the_status_has_the_states_of_kuberay() {
         }]);
         let role = job.gang.roles[0].name.clone();
         let view = JobView {
-            key: &job.key,
-            manifest: &job.manifest,
-            uid: &Uid("a".to_owned()),
-            created: Timestamp(0),
-            deleting: None,
-            resource_version: 1,
-            spec_generation: 1,
-            conditions: &conditions,
-            started: None,
-            completed: None,
-            ready: None,
-            is_queued: false,
-            progress: None,
             roles: vec![RoleCounts { role, pending: 1, active: 0, succeeded: 0, failed: 0 }],
+            ..job_view(&job, &conditions)
         };
         let status = Value::Object(status::of(&view, &Map::new()));
         let shown = json!([status["jobStatus"], status["jobDeploymentStatus"], status["reason"]]);

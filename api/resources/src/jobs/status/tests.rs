@@ -3,7 +3,7 @@ use muster_model::{Condition, Rank, RoleIndex};
 use super::*;
 use crate::jobs::kinds::replica_labels;
 use crate::show;
-use crate::testing::{admitted, job, with, workers};
+use crate::testing::{admitted, job, job_view, with, workers};
 
 fn condition(kind: ConditionType, holds: bool, at: u64) -> Condition {
     let kind_name = muster_model::JobKind("PyTorchJob".into());
@@ -36,20 +36,14 @@ fn a_job_is_shown_as_upstream_shows_it() {
     conditions.set(condition(ConditionType::Succeeded, true, 1_795_426_526_000));
 
     let shown = show(&JobView {
-        key: &admitted.key,
-        manifest: &admitted.manifest,
         uid: &Uid("11111111-2222-4333-8444-555555555555".into()),
         created: Timestamp(1_795_426_506_123),
         deleting: Some(Timestamp(1_795_426_606_000)),
         resource_version: 42,
-        spec_generation: 1,
-        conditions: &conditions,
         started: Some(Timestamp(1_795_426_507_000)),
         completed: Some(Timestamp(1_795_426_526_000)),
-        ready: None,
-        is_queued: false,
-        progress: None,
         roles: vec![counts("Master", [0, 1, 0]), counts("Worker", [1, 0, 1])],
+        ..job_view(&admitted, &conditions)
     });
     insta::assert_snapshot!(serde_json::to_string_pretty(&shown["metadata"]).unwrap(), @r#"
     {
@@ -118,22 +112,7 @@ fn a_job_of_another_controller_has_an_empty_status() {
     let policy = json!({"managedBy": "kueue.x-k8s.io/multikueue"});
     let admitted = admitted(&with(job(), &[("spec.runPolicy", policy.clone())]));
     assert!(admitted.managed_by_other);
-    let shown = show(&JobView {
-        key: &admitted.key,
-        manifest: &admitted.manifest,
-        uid: &Uid("u".into()),
-        created: Timestamp(0),
-        deleting: None,
-        resource_version: 1,
-        spec_generation: 1,
-        conditions: &Conditions::default(),
-        started: None,
-        completed: None,
-        ready: None,
-        is_queued: false,
-        progress: None,
-        roles: Vec::new(),
-    });
+    let shown = show(&job_view(&admitted, &Conditions::default()));
     assert_eq!(shown["status"], json!({}));
     assert_eq!(shown["spec"]["runPolicy"], policy);
     assert_eq!(shown["metadata"].get("deletionTimestamp"), None);

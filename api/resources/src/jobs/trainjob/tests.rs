@@ -5,12 +5,13 @@ mod processes;
 mod upstream_programs;
 mod workflow;
 
-use muster_model::{Condition, ConditionType, Conditions, EnvSource, Millis, Timestamp, Uid};
+use muster_model::{Condition, ConditionType, Conditions, EnvSource, Millis, Timestamp};
 use serde_json::{Value, json};
 
 use super::*;
 use crate::testing::{
-    admit, admitted, check_table, context, environment, errors, files, warnings, with, yaml,
+    admit, admitted, check_table, context, environment, errors, files, job_view, warnings, with,
+    yaml,
 };
 use crate::{AdmitContext, Rejection, parse_documents, replica_labels, selector};
 
@@ -470,20 +471,8 @@ fn status(kind: ConditionType, holds: bool, counts: (u32, u32, u32)) -> Value {
     let (active, succeeded, failed) = counts;
     let role = admitted.gang.role(RoleIndex(0)).name.clone();
     let shown = crate::show(&JobView {
-        key: &admitted.key,
-        manifest: &admitted.manifest,
-        uid: &Uid("u".into()),
-        created: Timestamp(0),
-        deleting: None,
-        resource_version: 1,
-        spec_generation: 1,
-        conditions: &conditions,
-        started: None,
-        completed: None,
-        ready: None,
-        is_queued: false,
-        progress: None,
         roles: vec![crate::RoleCounts { role, pending: 0, active, succeeded, failed }],
+        ..job_view(&admitted, &conditions)
     });
     assert_eq!(shown["spec"].get("runPolicy"), None);
     shown["status"].clone()

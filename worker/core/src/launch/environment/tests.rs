@@ -7,7 +7,7 @@ use muster_model::{
 use super::*;
 
 /// Worker 1 of a gang of four, third generation, with one container.
-pub(in crate::launch) fn spec() -> LaunchSpec {
+pub(crate) fn spec() -> LaunchSpec {
     LaunchSpec {
         id: ReplicaId { job: JobId(7), rank: Rank(2) },
         fence: Fence { attempt: Attempt(2), generation: Generation(3) },

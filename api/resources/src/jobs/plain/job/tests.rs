@@ -1,9 +1,9 @@
-use muster_model::{Condition, Conditions, Millis, Timestamp, Uid};
+use muster_model::{Condition, Conditions, Millis, Timestamp};
 
 use super::*;
 use crate::replica_labels;
 use crate::selector;
-use crate::testing::{admitted, check_table, environment, errors, warnings, with, yaml};
+use crate::testing::{admitted, check_table, environment, errors, job_view, warnings, with, yaml};
 
 fn job() -> Value {
     yaml(
@@ -116,20 +116,10 @@ fn shown_because(kind: ConditionType, overdue: bool, counts: (u32, u32, u32)) ->
     let (active, succeeded, failed) = counts;
     let role = admitted.gang.role(RoleIndex(0)).name.clone();
     crate::show(&JobView {
-        key: &admitted.key,
-        manifest: &admitted.manifest,
-        uid: &Uid("u".into()),
-        created: Timestamp(0),
-        deleting: None,
-        resource_version: 1,
-        spec_generation: 1,
-        conditions: &conditions,
         started: Some(Timestamp(0)),
         completed: Some(Timestamp(1000)),
-        ready: None,
-        is_queued: false,
-        progress: None,
         roles: vec![crate::RoleCounts { role, pending: 0, active, succeeded, failed }],
+        ..job_view(&admitted, &conditions)
     })
 }
 

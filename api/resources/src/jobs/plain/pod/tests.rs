@@ -1,9 +1,9 @@
-use muster_model::{Condition, Conditions, Timestamp, Uid};
+use muster_model::{Condition, Conditions, Timestamp};
 
 use super::*;
 use crate::replica_labels;
 use crate::selector;
-use crate::testing::{admitted, check_table, environment, errors, warnings, with, yaml};
+use crate::testing::{admitted, check_table, environment, errors, job_view, warnings, with, yaml};
 
 fn pod() -> Value {
     yaml(
@@ -68,22 +68,8 @@ fn the_status_has_a_phase() {
             overdue: false,
         });
 
-        let view = JobView {
-            key: &admitted.key,
-            manifest: &admitted.manifest,
-            uid: &Uid("u".into()),
-            created: Timestamp(0),
-            deleting: None,
-            resource_version: 1,
-            spec_generation: 1,
-            conditions: &conditions,
-            started: Some(Timestamp(0)),
-            completed: None,
-            ready: None,
-            is_queued,
-            progress: None,
-            roles: Vec::new(),
-        };
+        let view =
+            JobView { started: Some(Timestamp(0)), is_queued, ..job_view(&admitted, &conditions) };
 
         crate::show(&view)["status"].to_string()
     };
