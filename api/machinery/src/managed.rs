@@ -6,6 +6,7 @@
 //! omits is removed, unless another manager owns it. A manager that updates an object in any other
 //! way owns the fields that it changed.
 
+use muster_model::{MetaField, ObjectMeta};
 use serde_json::{Map, Value, json};
 
 use crate::fields::{FieldSet, keyed};
@@ -86,7 +87,7 @@ impl Entry {
 }
 
 fn entries(object: &Value) -> Vec<Entry> {
-    let listed = object["metadata"]["managedFields"].as_array().into_iter().flatten();
+    let listed = object.meta(MetaField::ManagedFields).as_array().into_iter().flatten();
     let read = listed.filter_map(|entry| {
         let mut header = entry.as_object()?.clone();
         let fields = FieldSet::read(&header.shift_remove("fieldsV1")?);
@@ -141,16 +142,14 @@ fn record(
 
     let written: Vec<Value> = written.collect();
     // A configuration may have no metadata, because the URL also names the object.
-    if object.is_object() && object["metadata"].is_null() {
-        object["metadata"] = json!({});
+    if object.is_object() && object.metadata().is_null() {
+        *object.metadata_mut() = json!({});
     }
 
-    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        if written.is_empty() {
-            metadata.shift_remove("managedFields");
-        } else {
-            metadata.insert("managedFields".into(), written.into());
-        }
+    if written.is_empty() {
+        object.remove_meta(MetaField::ManagedFields);
+    } else if object.metadata().is_object() {
+        object.set_meta(MetaField::ManagedFields, written);
     }
 }
 
@@ -263,7 +262,7 @@ pub fn apply_configuration(
 /// Returns the fields that `kubectl apply` may take over without force when it switches to
 /// server-side apply: those that still match its last-applied annotation.
 fn client_side_applied_fields(live: &Value, manager: &Manager<'_>) -> FieldSet {
-    let last = live["metadata"]["annotations"][LAST_APPLIED_ANNOTATION].as_str();
+    let last = live.annotation(LAST_APPLIED_ANNOTATION);
     let last = if manager.name == "kubectl" { last } else { None };
     let Some(last) = last.and_then(|text| serde_json::from_str::<Value>(text).ok()) else {
         return FieldSet::default();
@@ -278,7 +277,7 @@ fn client_side_applied_fields(live: &Value, manager: &Manager<'_>) -> FieldSet {
 pub fn record_update(live: &Value, new: &mut Value, manager: &Manager<'_>) {
     // If the request omits `managedFields`, the existing entries are kept. An empty list resets
     // them.
-    let managed = match &new["metadata"]["managedFields"] {
+    let managed = match new.meta(MetaField::ManagedFields) {
         Value::Null => entries(live),
         _ => entries(new),
     };

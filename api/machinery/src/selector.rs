@@ -4,7 +4,8 @@
 //! (`k8s.io/apimachinery/pkg/labels`): `a=b,c!=d,e in (f,g),h notin (i),j,!k`. Field selectors know
 //! `=`, `==` and `!=` (`k8s.io/apimachinery/pkg/fields`).
 
-use serde_json::{Map, Value};
+use muster_model::ObjectMeta;
+use serde_json::Value;
 use thiserror::Error;
 
 /// A syntax error in a selector.
@@ -72,8 +73,7 @@ impl LabelSelector {
 
     /// Whether an object's labels satisfy every requirement.
     pub fn matches(&self, object: &Value) -> bool {
-        let empty = Map::new();
-        let labels = object["metadata"]["labels"].as_object().unwrap_or(&empty);
+        let labels = object.labels();
         let value = |key: &String| labels.get(key).and_then(Value::as_str);
         self.0.iter().all(|requirement| match requirement {
             Requirement::In(key, values) => {

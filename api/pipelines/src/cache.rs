@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_model::annotations::{FOLDER, MOUNTS};
-use muster_model::{AddressMount, MOUNTED_DIGESTS, StorageUri};
+use muster_model::{AddressMount, MOUNTED_DIGESTS, MetaField, Metadata, ObjectMeta, StorageUri};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -15,8 +15,8 @@ use crate::spec::{Component, Container, Task};
 pub const FILES_KEY: &str = "files.muster.dev/key";
 
 /// Whether a step reads files that can change without a change of its key.
-pub(crate) fn mounts_remote_files(annotations: &Value) -> bool {
-    let texts = annotations[MOUNTS].as_str().unwrap_or_default().split(',');
+pub(crate) fn mounts_remote_files(metadata: &Metadata) -> bool {
+    let texts = metadata.annotation(MOUNTS).unwrap_or_default().split(',');
     let mut mounts = texts.filter_map(|text| AddressMount::parse(text.trim()).ok());
     mounts.any(|mount| StorageUri::parse(mount.address).is_ok_and(StorageUri::is_remote))
 }
@@ -60,8 +60,8 @@ pub(crate) fn fingerprint(
             files.map(|(name, spec)| (&**name, &spec.artifact_type)).collect();
 
         let settings = &inputs.settings;
-        let mut annotations = settings.metadata.get("annotations").cloned();
-        if let Some(Value::Object(annotations)) = &mut annotations
+        let mut annotations = settings.metadata.meta(MetaField::Annotations).clone();
+        if let Value::Object(annotations) = &mut annotations
             && annotations.contains_key(FILES_KEY)
         {
             annotations.remove(FOLDER);
@@ -74,7 +74,7 @@ pub(crate) fn fingerprint(
             "platform": [
                 settings.container.get("env"),
                 settings.pod.get("volumes"),
-                annotations.as_ref(),
+                annotations,
             ],
             "outputs": [values, files],
             "program": [[&container.image], &container.command, &container.args],
@@ -86,7 +86,7 @@ pub(crate) fn fingerprint(
         add(&options.cache_key);
         // A key of the user's own stands for the code and the inputs, not for the mounted data.
         for name in [MOUNTS, MOUNTED_DIGESTS] {
-            if let Some(text) = inputs.settings.metadata["annotations"][name].as_str() {
+            if let Some(text) = inputs.settings.metadata.annotation(name) {
                 add(text);
             }
         }

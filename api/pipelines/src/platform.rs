@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_model::Metadata;
 use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 
@@ -29,7 +30,7 @@ pub struct Platform {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct PodSettings {
     /// Labels and annotations.
-    pub metadata: Value,
+    pub metadata: Metadata,
     /// Fields of the pod spec.
     pub pod: Map<String, Value>,
     /// Fields of the container.
@@ -90,7 +91,7 @@ impl Platform {
     ) -> Result<PodSettings, TaskError> {
         let Some(config) = self.executors.get(executor) else { return Ok(PodSettings::default()) };
         let mut settings = PodSettings {
-            metadata: pick(&config["podMetadata"], &["labels", "annotations"]),
+            metadata: Metadata(pick(&config["podMetadata"], &["labels", "annotations"])),
             deadline: seconds(&config["activeDeadlineSeconds"]),
             ..PodSettings::default()
         };

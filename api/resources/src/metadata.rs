@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_apimachinery::ResourceInfo;
 use muster_model::annotations::{InvalidAnnotation, PodOptions, Scope, canonical};
-use muster_model::{Namespace, Problem};
+use muster_model::{Namespace, ObjectMeta, Problem};
 use serde_json::{Map, Value};
 
 use crate::admission::AdmitContext;
@@ -88,12 +88,10 @@ pub(crate) fn read(
 
 /// Describes a stored object for messages: `Kind namespace/name`.
 pub(crate) fn describe(stored: &Value) -> String {
-    let text = |field: &Value| field.as_str().unwrap_or_default().to_owned();
-    let kind = text(&stored["kind"]);
-    let metadata = &stored["metadata"];
-    match metadata["namespace"].as_str() {
-        Some(namespace) => format!("{kind} {namespace}/{}", text(&metadata["name"])),
-        None => format!("{kind} {}", text(&metadata["name"])),
+    let kind = stored["kind"].as_str().unwrap_or_default();
+    match stored.namespace() {
+        Some(namespace) => format!("{kind} {namespace}/{}", stored.name()),
+        None => format!("{kind} {}", stored.name()),
     }
 }
 

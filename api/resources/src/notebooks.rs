@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use muster_model::annotations::Scope;
+use muster_model::{MetaField, ObjectMeta};
 use serde_json::Value;
 
 pub use self::additions::{IMAGE_VARIABLE, PACKAGES_VARIABLE};
@@ -118,15 +119,15 @@ impl Definition for Notebook {
 
     fn normalize(&self, notebook: &mut Value) {
         // Clients send these back with what they have read.
-        if let Some(Value::Object(annotations)) = notebook.pointer_mut("/metadata/annotations") {
-            annotations.retain(|key, _| ACTIVITY_ANNOTATIONS.iter().all(|(name, _)| name != key));
+        for (name, _) in ACTIVITY_ANNOTATIONS {
+            notebook.remove_annotation(name);
         }
     }
 
     fn show(&self, notebook: &mut Value, _: &ObjectView<'_>) {
         for (annotation, field) in ACTIVITY_ANNOTATIONS {
             if let time @ Value::String(_) = notebook["status"][field].clone() {
-                notebook["metadata"]["annotations"][annotation] = time;
+                notebook.set_annotation(annotation, time);
             }
         }
     }
@@ -134,7 +135,7 @@ impl Definition for Notebook {
 
 /// Whether a notebook's manifest asks for it to be stopped.
 pub fn is_stopped(notebook: &Value) -> bool {
-    !notebook["metadata"]["annotations"][STOPPED_ANNOTATION].is_null()
+    !notebook.meta(MetaField::Annotations)[STOPPED_ANNOTATION].is_null()
 }
 
 /// Parses the value of [`REQUEST_HEADERS`].

@@ -22,7 +22,7 @@ mod validation;
 mod values;
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
-use serde_json::Value;
+use muster_model::StatusConditions;
 
 pub use self::annotations::{DeploymentMode, STOP_ANNOTATION};
 pub(crate) use self::graph::InferenceGraph;
@@ -41,6 +41,7 @@ pub use self::template::{
     GRPC_ENDPOINT, HTTP_ENDPOINT, Location, Model, Ports, ReplicaTemplate, Template,
 };
 pub use crate::status::ConditionStatus;
+use crate::status::status_cell;
 
 /// The resource of InferenceServices, as object keys name it.
 pub const SERVICES: &str = "inferenceservices.serving.kserve.io";
@@ -75,11 +76,5 @@ const INFO: ResourceInfo = ResourceInfo {
 };
 
 const URL: Column = Column::at("URL", "/status/url");
-const READY: Column = Column::text("Ready", |object, _| {
-    ready_condition(object)["status"].as_str().unwrap_or_default().into()
-});
-
-fn ready_condition(object: &Value) -> &Value {
-    let conditions = crate::parse::cursor::items(&object["status"]["conditions"]);
-    conditions.iter().find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null)
-}
+const READY: Column =
+    Column::text("Ready", |object, _| status_cell(StatusConditions::of(object).find("Ready")));

@@ -6,7 +6,8 @@ mod tests;
 use std::fmt::Display;
 
 use muster_apimachinery::{ApiStatus, StatusReason};
-use muster_model::UnreadableManifest;
+pub use muster_model::ConditionStatus;
+use muster_model::{ObjectMeta, StatusCondition, UnreadableManifest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -45,6 +46,11 @@ impl From<UnreadableStatus> for ApiStatus {
 /// What a table shows in place of a value that is computed from an unreadable status.
 pub(crate) const UNREADABLE_CELL: &str = "<unreadable>";
 
+/// Returns what a table shows as the status of a condition, which may be missing.
+pub(crate) fn status_cell(condition: Option<StatusCondition<'_>>) -> Value {
+    condition.and_then(StatusCondition::status).map_or("", ConditionStatus::as_str).into()
+}
+
 /// serde would read a list as the fields of a struct, and an empty one as the default.
 const NOT_AN_OBJECT: &str = "it is not a JSON object";
 
@@ -70,7 +76,7 @@ pub trait ResourceStatus: Default + DeserializeOwned {
     /// # Errors
     /// There is a status, and it does not parse.
     fn of(object: &Value) -> Result<Self, UnreadableStatus> {
-        let name = object["metadata"]["name"].as_str().unwrap_or_default();
+        let name = object.name();
         match &object["status"] {
             Value::Null => Ok(Self::default()),
             status @ Value::Object(_) => {
@@ -96,32 +102,6 @@ pub struct CommonStatus {
 }
 
 impl ResourceStatus for CommonStatus {}
-
-/// Whether a condition holds. For services, `Unknown` means that work is in progress, and `False`
-/// that the user has to act.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum ConditionStatus {
-    False,
-    Unknown,
-    True,
-}
-
-impl ConditionStatus {
-    /// Returns the name that statuses use.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::False => "False",
-            Self::Unknown => "Unknown",
-            Self::True => "True",
-        }
-    }
-}
-
-impl From<bool> for ConditionStatus {
-    fn from(holds: bool) -> Self {
-        if holds { Self::True } else { Self::False }
-    }
-}
 
 /// An entry of `status.conditions`, where `T` is the resource's enum of condition types. Each
 /// resource leaves empty the fields that its upstream format lacks.

@@ -5,7 +5,7 @@ use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use muster_model::annotations::{PACKAGES, PIN_MODEL, Scope};
 use muster_model::routes::notebook as route;
 use muster_model::service::Endpoint;
-use muster_model::{StorageUri, StorageUriError, is_dns1123_subdomain};
+use muster_model::{ObjectMeta, StorageUri, StorageUriError, is_dns1123_subdomain};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -135,9 +135,8 @@ pub fn endpoint() -> Endpoint {
 
 /// Renders the pod template of an admitted Tensorboard. The folder of a job is not part of it.
 pub fn pod_template(tensorboard: &Value, logs: LogsPath<'_>) -> Value {
-    let metadata = &tensorboard["metadata"];
-    let namespace = metadata["namespace"].as_str().unwrap_or_default();
-    let name = metadata["name"].as_str().unwrap_or_default();
+    let namespace = tensorboard.namespace().unwrap_or_default();
+    let name = tensorboard.name();
     let prefix = route::path(namespace, &format!("{ROUTE_PREFIX}{name}"));
     let directory = match logs {
         LogsPath::Claim { path, .. } => format!("{LOGS_DIR}/{path}"),
@@ -170,20 +169,20 @@ pub fn pod_template(tensorboard: &Value, logs: LogsPath<'_>) -> Value {
             json!([{"name": "logs", "mountPath": LOGS_DIR, "readOnly": true}]);
     }
 
-    json!({"metadata": pod_metadata(metadata, logs), "spec": spec})
+    json!({"metadata": pod_metadata(tensorboard, logs), "spec": spec})
 }
 
-fn pod_metadata(metadata: &Value, logs: LogsPath<'_>) -> Value {
-    let mut labels = metadata["labels"].as_object().cloned().unwrap_or_default();
-    labels.insert("app".into(), metadata["name"].clone());
+fn pod_metadata(tensorboard: &Value, logs: LogsPath<'_>) -> Value {
+    let mut labels = tensorboard.labels().clone();
+    labels.insert("app".into(), tensorboard.name().into());
 
     let mut packages = SERVER_PACKAGES.to_vec();
     if let LogsPath::Bucket { package, .. } = logs {
         packages.push(package);
     }
-    packages.extend(metadata["annotations"][PACKAGES].as_str().filter(|own| !own.is_empty()));
+    packages.extend(tensorboard.annotation(PACKAGES).filter(|own| !own.is_empty()));
 
-    let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
+    let mut annotations = tensorboard.annotations().clone();
     annotations.retain(|key, _| !key.contains("kubectl"));
     annotations.insert(PACKAGES.into(), packages.join(", ").into());
     if let LogsPath::Job { .. } = logs {

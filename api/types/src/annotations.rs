@@ -16,6 +16,8 @@ mod value;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+
+use crate::metadata::ObjectMeta;
 use thiserror::Error;
 
 pub use options::{ExperimentOptions, Folder, JobOptions, PodOptions, WarmStart, WorldSize};
@@ -63,7 +65,7 @@ pub fn canonical(mut annotations: BTreeMap<String, String>) -> BTreeMap<String, 
 
 /// The canonical annotations of an object or a pod template that has not been through admission.
 pub fn of_manifest(manifest: &Value) -> BTreeMap<String, String> {
-    let entries = manifest["metadata"]["annotations"].as_object().into_iter().flatten();
+    let entries = manifest.annotations().iter();
     let texts = entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
     canonical(texts.collect())
 }

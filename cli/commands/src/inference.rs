@@ -7,6 +7,7 @@ use muster_kinds::ResourceStatus;
 use muster_kinds::serving::{
     Condition, ConditionStatus, ConditionType, GRAPHS, SERVICE_LABEL, SERVICES, ServiceStatus,
 };
+use muster_model::ObjectMeta;
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global};
@@ -61,7 +62,7 @@ async fn explain_replicas(
     if service["kind"] != "InferenceService" {
         return Ok(explained);
     }
-    let name = service["metadata"]["name"].as_str().unwrap_or_default();
+    let name = service.name();
     for api::Ref { kind, namespace, name, .. } in replicas(client, global, name).await? {
         let reply =
             match client.explain(api::ExplainRequest { kind, namespace, name: name.clone() }).await
@@ -126,7 +127,7 @@ pub(crate) async fn describe(
     object: &Value,
 ) -> Result<(), Failure> {
     let status = status_of(object)?;
-    print_field("Created:", object["metadata"]["creationTimestamp"].as_str().unwrap_or("-"));
+    print_field("Created:", object.creation_timestamp().unwrap_or("-"));
     print_field("URL:", status.url.as_deref().unwrap_or("-"));
     if let Some(runtime) =
         status.serving_runtime_name.as_ref().or(status.cluster_serving_runtime_name.as_ref())

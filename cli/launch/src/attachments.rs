@@ -5,8 +5,8 @@ use std::path::{Component, Path};
 
 use muster_model::annotations::MOUNTS;
 use muster_model::{
-    AddressMount, MountError, RELATIVE_TARGET, StorageUri, has_scheme, is_dns1035_label,
-    is_dns1123_subdomain,
+    AddressMount, MountError, ObjectMeta, RELATIVE_TARGET, StorageUri, has_scheme,
+    is_dns1035_label, is_dns1123_subdomain,
 };
 use serde_json::{Value, json};
 
@@ -159,7 +159,7 @@ impl Attachments {
         }
 
         if !addresses.is_empty() {
-            template["metadata"]["annotations"][MOUNTS] = addresses.join(",").into();
+            template.set_annotation(MOUNTS, addresses.join(","));
         }
 
         let pod = &mut template["spec"];

@@ -5,7 +5,7 @@ use muster_model::annotations::{
     AUTO_RESUME, FOLDER, GPU_FRACTION, HANG_AFTER, LAUNCHER, ORIGIN, RESTART_ARGS, RUN, SIGNAL,
     SPREAD, SUBMIT_DIR, TMP_INPUTS, TORCHRUN_ENV, WARM, WORKSPACE, Workspace,
 };
-use muster_model::{JobOrigin, show_gpu_millis};
+use muster_model::{JobOrigin, Metadata, ObjectMeta, show_gpu_millis};
 use serde_json::{Map, Value, json};
 
 use crate::attachments::Attachments;
@@ -77,16 +77,15 @@ impl TrainingSpec {
     }
 
     pub fn manifest(&self) -> Value {
-        let mut annotations = Map::new();
-        annotations.insert(RUN.to_owned(), self.run.as_str().into());
-        annotations.insert(SUBMIT_DIR.to_owned(), self.directory.as_str().into());
+        let mut metadata = Metadata(json!({"name": self.name}));
+        metadata.set_annotation(RUN, self.run.as_str());
+        metadata.set_annotation(SUBMIT_DIR, self.directory.as_str());
         if let Some(folder) = &self.folder {
-            annotations.insert(FOLDER.to_owned(), folder.as_str().into());
+            metadata.set_annotation(FOLDER, folder.as_str());
         }
         if let Some(workspace) = self.workspace {
-            annotations.insert(WORKSPACE.to_owned(), workspace.to_string().into());
+            metadata.set_annotation(WORKSPACE, workspace.to_string());
         }
-        let mut metadata = json!({"name": self.name, "annotations": annotations});
         self.scheduling.add_to_metadata(&mut metadata);
         match &self.scheduling.array {
             Some(array) => self.indexed_job(metadata, array),
@@ -96,7 +95,7 @@ impl TrainingSpec {
     }
 
     /// The head is one of the nodes, and has the same resources as the others.
-    fn ray_job(&self, metadata: Value) -> Value {
+    fn ray_job(&self, metadata: Metadata) -> Value {
         let mut template = self.template();
         let container = &mut template["spec"]["containers"][0];
         container["name"] = "ray".into();
@@ -130,7 +129,7 @@ impl TrainingSpec {
         json!({"apiVersion": "ray.io/v1", "kind": "RayJob", "metadata": metadata, "spec": spec})
     }
 
-    fn indexed_job(&self, metadata: Value, array: &Array) -> Value {
+    fn indexed_job(&self, metadata: Metadata, array: &Array) -> Value {
         let mut spec = json!({
             "completionMode": "Indexed",
             "completions": array.count,
@@ -156,12 +155,12 @@ impl TrainingSpec {
         json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec})
     }
 
-    fn pytorch_job(&self, mut metadata: Value) -> Value {
+    fn pytorch_job(&self, mut metadata: Metadata) -> Value {
         if !self.is_launcher {
-            metadata["annotations"][LAUNCHER] = "agent".into();
+            metadata.set_annotation(LAUNCHER, "agent");
         }
         if !self.has_torchrun_env {
-            metadata["annotations"][TORCHRUN_ENV] = "false".into();
+            metadata.set_annotation(TORCHRUN_ENV, "false");
         }
 
         // A number would be multiplied into the world size, even for a launcher that starts no
@@ -246,34 +245,33 @@ impl TrainingSpec {
 
         let mut template = json!({});
         for (name, text) in &self.environment.annotations {
-            template["metadata"]["annotations"][name] = text.as_str().into();
+            template.set_annotation(name, text.as_str());
         }
         if let Some(signal) = &self.limits.signal {
-            template["metadata"]["annotations"][SIGNAL] = signal.to_string().into();
+            template.set_annotation(SIGNAL, signal.to_string());
         }
         if let Some(line) = &self.limits.restart_arguments {
-            template["metadata"]["annotations"][RESTART_ARGS] = escape(line).into();
+            template.set_annotation(RESTART_ARGS, escape(line));
         }
         if let Some(time) = &self.limits.hang_after {
-            template["metadata"]["annotations"][HANG_AFTER] = time.as_str().into();
+            template.set_annotation(HANG_AFTER, time.as_str());
         }
         if self.limits.auto_resumes {
-            template["metadata"]["annotations"][AUTO_RESUME] = "true".into();
+            template.set_annotation(AUTO_RESUME, "true");
         }
         if self.limits.restarts_cold {
-            template["metadata"]["annotations"][WARM] = "false".into();
+            template.set_annotation(WARM, "false");
         }
         if self.origin == JobOrigin::CommandLine {
-            template["metadata"]["annotations"][ORIGIN] = JobOrigin::COMMAND_LINE.into();
+            template.set_annotation(ORIGIN, JobOrigin::COMMAND_LINE);
         }
 
         if let Some(share) = self.gpu_share {
-            template["metadata"]["annotations"][GPU_FRACTION] =
-                show_gpu_millis(share.into()).into();
+            template.set_annotation(GPU_FRACTION, show_gpu_millis(share.into()));
         }
 
         if self.nodes > 1 {
-            template["metadata"]["annotations"][SPREAD] = "true".into();
+            template.set_annotation(SPREAD, "true");
         }
         template["spec"] = json!({"containers": [container]});
         self.selection.add_to(&mut template);

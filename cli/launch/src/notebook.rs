@@ -6,6 +6,7 @@ use std::path::Path;
 
 use muster_kinds::notebooks::{DEFAULT_IMAGE, GPU_IMAGE, NotebookRequest};
 use muster_model::annotations::{FOLDER, IMAGE};
+use muster_model::{MetaField, ObjectMeta};
 use serde_json::{Value, json};
 
 pub use self::resources::{ResourceOptions, Resources};
@@ -103,14 +104,14 @@ impl NotebookSpec {
             "spec": manifest["spec"]["template"]["spec"].take(),
         });
         for (key, value) in annotations {
-            pod["metadata"]["annotations"][key] = value.into();
+            pod.set_annotation(key, value);
         }
         for (name, value) in &env {
             add_variable(&mut pod["spec"], name, value);
         }
         selection.add_to(&mut pod);
         attachments.add_to(&mut pod);
-        scheduling.add_to_metadata(&mut pod["metadata"]);
+        scheduling.add_to_metadata(&mut pod);
         scheduling.add_to_template(&mut pod);
 
         manifest["metadata"] = pod["metadata"].take();
@@ -121,9 +122,9 @@ impl NotebookSpec {
     /// Returns the manifest. `folder` is the digest of the folder that was sent.
     pub fn manifest(&self, namespace: &str, folder: Option<&str>) -> Value {
         let mut manifest = self.manifest.clone();
-        manifest["metadata"]["namespace"] = namespace.into();
+        manifest.set_meta(MetaField::Namespace, namespace);
         if let Some(folder) = folder {
-            manifest["metadata"]["annotations"][FOLDER] = folder.into();
+            manifest.set_annotation(FOLDER, folder);
             add_variable(&mut manifest["spec"]["template"]["spec"], FOLDER_VARIABLE, folder);
         }
         manifest

@@ -5,13 +5,13 @@ mod software;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use muster_model::AddressMount;
 use muster_model::annotations::{
     AFTER, JobOptions, KEEP_SUSPENDED, METRICS_COLLECTOR, MOUNTS, PACKAGES, PROTECT_ORIGINAL,
     RESUME, SUBMIT_DIR,
 };
 use muster_model::run_record::{Code, RunRecord, SoftwareSource, THREADS_VARIABLE, is_own_secret};
 use muster_model::run_summary::REPEATS;
+use muster_model::{AddressMount, MetaField, ObjectMeta};
 use serde_json::{Value, json};
 
 use self::software::Installation;
@@ -68,7 +68,7 @@ pub fn build(
         Installation::choose(record, flags, has_own_environment, &mut unrecorded, &mut problems);
     let mut changes = Changes { record, variables, threads, installation, added, problems };
     let mut manifest = without_history(&record.manifest);
-    manifest["metadata"]["annotations"][REPEATS] = record.name.as_str().into();
+    manifest.set_annotation(REPEATS, record.name.as_str());
     if manifest["kind"] == "TrainJob" {
         changes.apply_to_train_job(&mut manifest["spec"]);
     } else {
@@ -81,7 +81,7 @@ pub fn build(
     if let Some(root) = record.root()
         && starts_below_root(record)
     {
-        manifest["metadata"]["annotations"][SUBMIT_DIR] = root.to_string_lossy().into();
+        manifest.set_annotation(SUBMIT_DIR, root.to_string_lossy());
         let directory = Path::new(&record.left_out.directory);
         for_each_template(&mut manifest, &mut |template| start_in(directory, template));
     }
@@ -116,9 +116,9 @@ fn start_in(directory: &Path, template: &mut Value) {
 
 fn without_history(old: &Value) -> Value {
     let mut new = json!({"apiVersion": old["apiVersion"], "kind": old["kind"], "metadata": {}});
-    for field in ["labels", "annotations"] {
-        if let Some(kept) = old["metadata"].get(field) {
-            new["metadata"][field] = kept.clone();
+    for field in [MetaField::Labels, MetaField::Annotations] {
+        if let Some(kept) = old.metadata().get(field.key()) {
+            new.set_meta(field, kept.clone());
         }
     }
     new["spec"] = old["spec"].clone();
@@ -183,7 +183,7 @@ fn relocate(value: &mut Value, directory: &str, has_paths: bool) {
 }
 
 fn mounts_of(template: &Value) -> Vec<AddressMount<'_>> {
-    let list = template["metadata"]["annotations"][MOUNTS].as_str().unwrap_or_default();
+    let list = template.annotation(MOUNTS).unwrap_or_default();
     list.split([',', '\n']).filter_map(|text| AddressMount::parse(text.trim()).ok()).collect()
 }
 
@@ -200,7 +200,7 @@ struct Changes<'r> {
 
 impl Changes<'_> {
     fn apply(&mut self, template: &mut Value) {
-        remove(template, "/metadata/annotations", &[METRICS_COLLECTOR]);
+        template.remove_annotation(METRICS_COLLECTOR);
         self.installation.apply(template);
         self.protect_original(template);
         self.pin_mounts(template);
@@ -257,7 +257,7 @@ impl Changes<'_> {
 
     fn protect_original(&self, template: &mut Value) {
         if matches!(self.record.code, Code::Stored(_)) {
-            template["metadata"]["annotations"][PROTECT_ORIGINAL] = "true".into();
+            template.set_annotation(PROTECT_ORIGINAL, "true");
         }
     }
 
@@ -302,10 +302,10 @@ impl Changes<'_> {
         targets.retain(|target| !self.replaces(target));
         let mut mounts: Vec<String> =
             targets.iter().map(|target| format!("{}:{target}", self.address_at(target))).collect();
-        mounts.extend(self.added["metadata"]["annotations"][MOUNTS].as_str().map(str::to_owned));
-        remove(template, "/metadata/annotations", &[MOUNTS]);
+        mounts.extend(self.added.annotation(MOUNTS).map(str::to_owned));
+        template.remove_annotation(MOUNTS);
         if !mounts.is_empty() {
-            template["metadata"]["annotations"][MOUNTS] = mounts.join(",").into();
+            template.set_annotation(MOUNTS, mounts.join(","));
         }
     }
 

@@ -8,8 +8,8 @@ use muster_kinds::{
 use muster_model::annotations::{AFTER, ARRAY, NOTIFY, PREEMPTIBLE};
 use muster_model::notification::Subscription;
 use muster_model::{
-    ArrayIndexes, Dependency, GpuVendor, TopologyRequest, is_dns1123_subdomain, is_label_key,
-    is_label_value,
+    ArrayIndexes, Dependency, GpuVendor, ObjectMeta, TopologyRequest, is_dns1123_subdomain,
+    is_label_key, is_label_value,
 };
 use serde_json::Value;
 
@@ -173,24 +173,24 @@ impl Scheduling {
     }
 
     /// Adds the settings that belong to the job's own `metadata`.
-    pub(crate) fn add_to_metadata(&self, metadata: &mut Value) {
+    pub(crate) fn add_to_metadata(&self, metadata: &mut impl ObjectMeta) {
         if let Some(queue) = &self.queue {
-            metadata["labels"][QUEUE_LABEL] = queue.as_str().into();
+            metadata.set_label(QUEUE_LABEL, queue.as_str());
         }
         if let Some(class) = self.priority.as_ref()
             && self.is_workload_class
         {
-            metadata["labels"][PRIORITY_CLASS_LABEL] = class.as_str().into();
+            metadata.set_label(PRIORITY_CLASS_LABEL, class.as_str());
         }
         if self.preemptible {
-            metadata["annotations"][PREEMPTIBLE] = "true".into();
+            metadata.set_annotation(PREEMPTIBLE, "true");
         }
         if !self.after.is_empty() {
             let jobs: Vec<String> = self.after.iter().map(ToString::to_string).collect();
-            metadata["annotations"][AFTER] = jobs.join(",").into();
+            metadata.set_annotation(AFTER, jobs.join(","));
         }
         if !self.notify.is_empty() {
-            metadata["annotations"][NOTIFY] = self.notify.join(",").into();
+            metadata.set_annotation(NOTIFY, self.notify.join(","));
         }
     }
 
@@ -207,7 +207,7 @@ impl Scheduling {
         });
         let array = self.array.as_ref().map(|array| (ARRAY, &array.indexes));
         for (key, value) in topology.into_iter().chain(array) {
-            template["metadata"]["annotations"][key] = value.as_str().into();
+            template.set_annotation(key, value.as_str());
         }
     }
 }

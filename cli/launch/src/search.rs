@@ -5,6 +5,7 @@ mod parameter;
 use muster_model::annotations::{
     FOLDER, MAXIMIZE, MINIMIZE, RUN, STOP_BY_STEP, SUBMIT_DIR, WORKSPACE,
 };
+use muster_model::{MetaField, ObjectMeta};
 use serde_json::{Value, json};
 
 use self::parameter::Parameter;
@@ -102,15 +103,12 @@ impl SearchSpec {
         let mut job = training.manifest();
         let mut annotations = json!({});
         for key in [RUN, SUBMIT_DIR, FOLDER, WORKSPACE] {
-            let of_job = job["metadata"]["annotations"].as_object_mut();
-            if let Some(value) = of_job.and_then(|of_job| of_job.shift_remove(key)) {
+            if let Some(value) = job.remove_annotation(key) {
                 annotations[key] = value;
             }
         }
 
-        if let Some(metadata) = job["metadata"].as_object_mut() {
-            metadata.shift_remove("name");
-        }
+        job.remove_meta(MetaField::Name);
 
         let pod = &mut job["spec"]["pytorchReplicaSpecs"]["Worker"]["template"]["spec"];
         let container = &mut pod["containers"][0];

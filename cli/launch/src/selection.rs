@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::annotations::GPU_MODEL;
-use muster_model::{GpuVendor, LabelChange, is_label_value, names_gpu_model, selects_gpu_product};
+use muster_model::{
+    GpuVendor, LabelChange, ObjectMeta, is_label_value, names_gpu_model, selects_gpu_product,
+};
 use serde_json::{Value, json};
 
 use crate::nodes::{LabelledNode, Node};
@@ -161,7 +163,7 @@ impl Selection {
             template["spec"]["nodeSelector"] = json!(self.labels);
         }
         if let Some(models) = &self.model_annotation {
-            template["metadata"]["annotations"][GPU_MODEL] = json!(models);
+            template.set_annotation(GPU_MODEL, json!(models));
         } else if !self.gpu_models.is_empty() {
             // Coordinators before 0.4 know only exact labels.
             let label = self.gpu_vendor.model_label();

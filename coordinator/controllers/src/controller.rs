@@ -5,10 +5,10 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use muster_kinds::UnreadableStatus;
-use muster_model::{ObjectKey, Reason, Timestamp, Uid, UnreadableManifest};
+use muster_model::{ObjectKey, Reason, Timestamp, Uid, UnreadableManifest, controlled_by};
 use muster_state::{Object, OwnedIndex, State, Step};
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::cache::Cache;
@@ -90,25 +90,13 @@ impl View<'_> {
     /// Returns `metadata.ownerReferences` for a dependent of this object, which is of the given
     /// kind.
     pub fn owner_references(&self, api_version: &str, kind: &str) -> Value {
-        json!([owner_reference(api_version, kind, &self.key.name, &self.object.uid)])
+        controlled_by(api_version, kind, &self.key.name, &self.object.uid.0)
     }
 }
 
 /// The manifest of an object. It has a type of its own because the cache is keyed by type.
 #[derive(Debug)]
 pub(crate) struct Manifest(pub(crate) Value);
-
-/// Returns the entry of `metadata.ownerReferences` that names an object's controlling owner.
-pub fn owner_reference(api_version: &str, kind: &str, name: &str, uid: &Uid) -> Value {
-    json!({
-        "apiVersion": api_version,
-        "kind": kind,
-        "name": name,
-        "uid": uid,
-        "controller": true,
-        "blockOwnerDeletion": true,
-    })
-}
 
 /// The result of a reconcile.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::experiments::{ConditionType, TrialStatus};
 use muster_kinds::{ResourceStatus, UnreadableStatus};
+use muster_model::ObjectMeta;
 use serde_json::Value;
 
 /// The trials of an experiment, with their parameters and results.
@@ -56,7 +57,7 @@ impl ExperimentResults {
     pub fn read(experiment: &Value, mut objects: Vec<Value>) -> Result<Self, UnreadableStatus> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         // A trial's uid begins with its number.
-        objects.sort_by_key(|trial| text(&trial["metadata"]["uid"]));
+        objects.sort_by_key(|trial| trial.uid().to_owned());
         let objective = &experiment["spec"]["objective"];
         let metric = text(&objective["objectiveMetricName"]);
 
@@ -70,7 +71,7 @@ impl ExperimentResults {
             let metrics: BTreeMap<String, String> = metrics.collect();
             let value = metrics.get(&metric).and_then(|value| value.trim().parse().ok());
             trials.push(Trial {
-                name: text(&trial["metadata"]["name"]),
+                name: trial.name().to_owned(),
                 state: status.conditions.state(),
                 status,
                 values: assigned
@@ -85,7 +86,7 @@ impl ExperimentResults {
             trials.iter().flat_map(|trial| trial.values.keys()).collect();
         let additional = objective["additionalMetricNames"].as_array().into_iter().flatten();
         Ok(Self {
-            experiment: text(&experiment["metadata"]["name"]),
+            experiment: experiment.name().to_owned(),
             metrics: [metric.clone()].into_iter().chain(additional.map(text)).collect(),
             metric,
             maximizes: objective["type"] == "maximize",

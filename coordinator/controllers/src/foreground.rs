@@ -4,6 +4,7 @@
 //! The API server puts a finalizer on the owner. Its dependents are deleted first, and the
 //! finalizer is removed when none of them blocks the owner any more.
 
+use muster_model::{MetaField, ObjectMeta};
 use muster_state::{Apply, Body, Owned, PutObject, State, UpdateJob};
 use serde_json::Value;
 
@@ -31,7 +32,7 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
     }
 
     let mut object: Value = serde_json::from_str(manifest).ok()?;
-    let finalizers = object["metadata"]["finalizers"].as_array_mut()?;
+    let finalizers = object.meta_mut(MetaField::Finalizers).as_array_mut()?;
     let before = finalizers.len();
     finalizers.retain(|name| name != FINALIZER);
     if finalizers.len() == before {
@@ -48,9 +49,7 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
         let object = manifest_text(state, dependent).map(serde_json::from_str::<Value>);
         object.is_some_and(|object| {
             let Ok(object) = object else { return true };
-            let owners = object["metadata"]["ownerReferences"].as_array().cloned();
-            let mut owners = owners.unwrap_or_default().into_iter();
-            owners.any(|owner| owner["uid"] == *uid.0 && owner["blockOwnerDeletion"] == true)
+            object.owners().any(|owner| owner.uid == uid.0 && owner.blocks_deletion)
         })
     };
 

@@ -3,7 +3,7 @@
 mod steps;
 
 use muster_kinds::{Admitted, JobView, PodGroups, RoleCounts, Runtimes, api_version_of, show};
-use muster_model::{GangPhase, JobId, RoleSpec, Uid};
+use muster_model::{GangPhase, JobId, ObjectMeta, RoleSpec, Uid};
 use muster_state::{CreateJob, Gang, Job, RoleTally, State};
 use serde_json::{Value, json};
 
@@ -61,7 +61,7 @@ pub fn creation(job: Admitted, uid: Uid, managed: String, warnings: Vec<String>)
 
 /// Returns whether a manifest has finalizers.
 pub fn is_held(manifest: &Value) -> bool {
-    manifest["metadata"]["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty())
+    !manifest.finalizers().is_empty()
 }
 
 /// Renders a job with its status. `version` is shown as its resource version, and `ready` is the

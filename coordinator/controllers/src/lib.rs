@@ -45,7 +45,7 @@ mod trials;
 mod versions;
 mod warnings;
 
-pub use controller::{Controller, Outcome, View, owner_reference};
+pub use controller::{Controller, Outcome, View};
 pub use experiment_results::{ExperimentResults, Measured, Trial};
 pub use experiments::{Experiments, WaitReasons};
 pub use jobs::{

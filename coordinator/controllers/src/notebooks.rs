@@ -10,7 +10,7 @@ use muster_kinds::notebooks::{
 use muster_model::routes::notebook::GATEWAY_ROUTE;
 use muster_model::routes::{NotebookRoute, Routing};
 use muster_model::service::Upstream;
-use muster_model::{JobId, Millis, ObjectKey, Rank, ReplicaId};
+use muster_model::{JobId, Millis, ObjectKey, ObjectMeta, Rank, ReplicaId};
 use muster_state::{DataPhase, DataRole, Node, PutObject, PutOwned, ServiceHealth};
 use serde_json::{Value, json};
 
@@ -191,9 +191,7 @@ fn route(
     job: Option<JobId>,
     is_stopped: bool,
 ) -> NotebookRoute {
-    let annotation = |key: &str| {
-        manifest["metadata"]["annotations"][key].as_str().filter(|text| !text.is_empty())
-    };
+    let annotation = |key: &str| manifest.annotation(key).filter(|text| !text.is_empty());
     NotebookRoute {
         job,
         is_stopped,

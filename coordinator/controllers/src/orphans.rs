@@ -1,7 +1,7 @@
 //! Finds orphans: jobs and objects whose owners are all gone.
 
 use muster_kinds::{Resource, Source};
-use muster_model::{ReplicaId, Uid};
+use muster_model::{ObjectMeta, OwnerReference, ReplicaId, Uid};
 use muster_state::{Owned, State};
 use serde_json::Value;
 
@@ -23,8 +23,7 @@ pub(crate) fn is_orphan(state: &State, item: &Owned) -> bool {
     let Some(Ok(object)) = manifest_text(state, item).map(serde_json::from_str::<Value>) else {
         return false;
     };
-    let references = object["metadata"]["ownerReferences"].as_array();
-    !references.into_iter().flatten().any(|reference| may_exist(state, reference))
+    !object.owners().any(|owner| may_exist(state, owner))
 }
 
 fn is_stored(state: &State, uid: &Uid) -> bool {
@@ -33,13 +32,12 @@ fn is_stored(state: &State, uid: &Uid) -> bool {
 
 /// Returns whether an owner that is neither a job nor a stored object may exist. An owner of an
 /// unknown kind is assumed to exist.
-fn may_exist(state: &State, reference: &Value) -> bool {
-    let text = |field: &str| reference[field].as_str().unwrap_or_default();
-    let uid = text("uid");
-    let Some(resource) = Resource::of_kind(text("apiVersion"), text("kind")) else { return true };
+fn may_exist(state: &State, owner: OwnerReference<'_>) -> bool {
+    let OwnerReference { api_version, kind, name, uid, .. } = owner;
+    let Some(resource) = Resource::of_kind(api_version, kind) else { return true };
     match resource.source() {
         Source::Pods => is_replica(state, uid).unwrap_or(false),
-        Source::Nodes => state.node_id(text("name")).is_some_and(|id| uid == format!("node-{id}")),
+        Source::Nodes => state.node_id(name).is_some_and(|id| uid == format!("node-{id}")),
         // A namespace exists as long as it contains something, such as this dependent.
         Source::Namespaces => true,
         Source::Stored => uid.starts_with("shipped-"),

@@ -6,7 +6,9 @@ mod parts;
 
 use muster_kinds::queues::ChangeError;
 use muster_kinds::{Condition, ConditionStatus, ProfileCondition, ProfileStatus, Resource, Source};
-use muster_model::{Millis, Namespace, ObjectKey, Severity, UnreadableManifest};
+use muster_model::{
+    MetaField, Millis, Namespace, ObjectKey, ObjectMeta, Severity, UnreadableManifest,
+};
 use muster_state::{Notice, Owned, PutObject, PutOwned, Step};
 use serde_json::{Value, json};
 
@@ -119,8 +121,8 @@ fn is_older_than_profile(view: &View<'_>, namespace: &Namespace) -> bool {
 fn put(view: &View<'_>, namespace: &Namespace, part: &Part) -> Result<Option<PutObject>, Error> {
     let mut manifest = part.manifest.clone();
     if part.is_owned {
-        manifest["metadata"]["ownerReferences"] =
-            view.owner_references("kubeflow.org/v1", "Profile");
+        let owners = view.owner_references("kubeflow.org/v1", "Profile");
+        manifest.set_meta(MetaField::OwnerReferences, owners);
     }
 
     let resource = Resource::of_manifest(&manifest).map_err(AdmissionError::from)?;

@@ -12,7 +12,8 @@ use muster_kinds::template_copies::{
 use muster_model::routes::notebook::GATEWAY_ROUTE;
 use muster_model::service::{Endpoint, ServiceSpec, Upstream};
 use muster_model::{
-    JobId, JobKey, JobKind, JobName, Millis, ModelMount, ModelPin, Namespace, Timestamp,
+    JobId, JobKey, JobKind, JobName, MetaField, Metadata, Millis, ModelMount, ModelPin, Namespace,
+    ObjectMeta, Timestamp,
 };
 use muster_state::{CreateJob, Owned, ServiceHealth, ServiceReplica};
 use serde_json::{Value, json};
@@ -306,10 +307,10 @@ fn new_replica(
     };
 
     let template = set.new_template.unwrap_or(set.template);
-    let mut metadata = template["metadata"].as_object().cloned().unwrap_or_default();
-    metadata.insert("name".into(), key.name.as_str().into());
-    metadata.insert("namespace".into(), namespace.as_str().into());
-    metadata.insert("ownerReferences".into(), set.owner_references.clone());
+    let mut metadata = Metadata(template.metadata().clone());
+    metadata.set_meta(MetaField::Name, key.name.as_str());
+    metadata.set_meta(MetaField::Namespace, namespace.as_str());
+    metadata.set_meta(MetaField::OwnerReferences, set.owner_references.clone());
 
     let manifest = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"],

@@ -12,7 +12,9 @@ use muster_kinds::experiments::{
     ConditionType, ExperimentStatus, Match, TrialPhase, TrialSpec, TrialStatus, find_match,
 };
 use muster_model::curves::JobCurves;
-use muster_model::{EnvSource, EnvVar, JobId, JobOrigin, JobPhase, Millis, Uid};
+use muster_model::{
+    EnvSource, EnvVar, JobId, JobOrigin, JobPhase, MetaField, Millis, ObjectMeta, Uid,
+};
 use muster_state::{CreateJob, FailJob, Feature, Owned, Step};
 
 use crate::admission::{AdmissionError, admit_job};
@@ -118,9 +120,9 @@ fn start_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus) -> Step {
 fn build_job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, AdmissionError> {
     let trial = view.key;
     let mut manifest = spec.run_spec.clone();
-    manifest["metadata"]["name"] = trial.name.as_str().into();
-    manifest["metadata"]["namespace"] = trial.namespace.as_str().into();
-    manifest["metadata"]["ownerReferences"] = view.owner_references(API_VERSION, "Trial");
+    manifest.set_meta(MetaField::Name, trial.name.as_str());
+    manifest.set_meta(MetaField::Namespace, trial.namespace.as_str());
+    manifest.set_meta(MetaField::OwnerReferences, view.owner_references(API_VERSION, "Trial"));
     let mut admitted = admit_job(view, &manifest)?;
     let owner = view.object.owner.as_ref();
     crate::locate_mounts(view.state, &admitted.key.namespace, owner, &mut admitted.gang)?;

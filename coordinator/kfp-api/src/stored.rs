@@ -8,7 +8,7 @@ use muster_apiserver::{
     Change, Deletion, Patch, Propagation, UnknownFields, Write, WriteOptions, write_error_status,
 };
 use muster_kinds::{Resource, UnreadableStatus, rfc3339};
-use muster_model::{Namespace, ObjectKey, Timestamp, Uid};
+use muster_model::{Namespace, ObjectKey, Timestamp, Uid, owned_by};
 use muster_state::{Object, State};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -157,14 +157,9 @@ impl Request<'_> {
         owner: &StoredObject<S>,
     ) -> Result<String> {
         let namespace = super::request::namespace(&owner.key.namespace)?;
-        let owner = json!({
-            "apiVersion": owner_kind.api_version,
-            "kind": owner_kind.kind,
-            "name": owner.key.name,
-            "uid": owner.uid,
-        });
+        let owners = owned_by(owner_kind.api_version, owner_kind.kind, &owner.key.name, &owner.uid);
         let metadata =
-            json!({"name": name, "namespace": namespace.as_str(), "ownerReferences": [owner]});
+            json!({"name": name, "namespace": namespace.as_str(), "ownerReferences": owners});
         self.create(kind, &namespace, metadata, spec).await
     }
 

@@ -2,6 +2,7 @@
 //! without this API but must give them the same names.
 
 use muster_kinds::pipelines::Package;
+use muster_model::{MetaField, Metadata, ObjectMeta, owned_by};
 use serde_json::{Value, json};
 
 use super::experiments::set_if_not_empty;
@@ -35,14 +36,11 @@ impl NewVersion<'_> {
     /// Returns the manifest. With the uid of its pipeline, the version is deleted with that
     /// pipeline. Only a dry run for a new pipeline has no uid.
     pub fn manifest(&self, pipeline_uid: Option<&str>) -> Value {
-        let mut metadata = json!({"name": version_object_name(self.pipeline, self.display_name)});
+        let name = version_object_name(self.pipeline, self.display_name);
+        let mut metadata = Metadata(json!({"name": name}));
         if let Some(uid) = pipeline_uid {
-            metadata["ownerReferences"] = json!([{
-                "apiVersion": PIPELINE.api_version,
-                "kind": PIPELINE.kind,
-                "name": self.pipeline,
-                "uid": uid,
-            }]);
+            let owners = owned_by(PIPELINE.api_version, PIPELINE.kind, self.pipeline, uid);
+            metadata.set_meta(MetaField::OwnerReferences, owners);
         }
 
         let mut spec = json!({"displayName": self.display_name});

@@ -13,7 +13,9 @@ use std::sync::{Arc, OnceLock};
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
-use muster_model::{Event, EventId, GangPhase, JobId, JobKey, JobPhase, Timestamp, Uid};
+use muster_model::{
+    Event, EventId, GangPhase, JobId, JobKey, JobPhase, MetaField, ObjectMeta, Timestamp, Uid,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::change::{Change, Write};
@@ -74,7 +76,7 @@ impl ArchivedJob {
         encoder.write_all(&codec::encode(&rows)).ok()?;
         // Without its labels, the job would match every negated selector.
         let manifest = job.value.manifest().ok()?;
-        let labels = &manifest["metadata"]["labels"];
+        let labels = manifest.meta(MetaField::Labels);
         Some(Self {
             key: job.value.key.clone(),
             uid: job.value.uid.clone(),

@@ -7,7 +7,7 @@
 //! A deleted job whose ranks are still stopping gives up its name in the same way, but only when a
 //! new job needs it: clients wait for the name to disappear to learn that the ranks have stopped.
 
-use muster_model::{GangPhase, JobId, JobKey, JobPhase, Reason, RunNumber};
+use muster_model::{GangPhase, JobId, JobKey, JobPhase, MetaField, ObjectMeta, Reason, RunNumber};
 
 use crate::command::Accepted;
 use crate::data::DataKey;
@@ -158,7 +158,7 @@ fn release_name(draft: &mut Draft<'_>, mut job: Job) {
     job.key.name = job.key.name.with_run(job.run_number());
     // An unreadable manifest stays as it is. Such a job is shown with the name in its key.
     if let Ok(mut manifest) = job.manifest() {
-        manifest["metadata"]["name"] = job.key.name.as_str().into();
+        manifest.set_meta(MetaField::Name, job.key.name.as_str());
         job.manifest = manifest.to_string();
     }
     draft.set_job(job.id, Some(job));

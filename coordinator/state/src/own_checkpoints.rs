@@ -3,7 +3,7 @@
 
 use muster_model::annotations::RESUME;
 use muster_model::{
-    AUTO_RESUME_VARIABLE, EnvTemplate, Generation, JobOrigin, MergeOrder, PatternScope,
+    AUTO_RESUME_VARIABLE, EnvTemplate, Generation, JobOrigin, MergeOrder, ObjectMeta, PatternScope,
     RestartPolicy, RoleSpec, SetAside, Template, Timestamp,
 };
 
@@ -31,8 +31,7 @@ impl Job {
 
     /// An unreadable manifest does not show that, so the job's files are still set aside.
     fn was_submitted_to_resume(&self) -> bool {
-        self.manifest()
-            .is_ok_and(|manifest| manifest["metadata"]["annotations"][RESUME].is_string())
+        self.manifest().is_ok_and(|manifest| manifest.annotation(RESUME).is_some())
     }
 
     /// Whether any role has arguments for restarts. Even an empty list says that the program

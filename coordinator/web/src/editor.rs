@@ -11,7 +11,7 @@ use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::driver_status;
 use muster_apiserver::{Caller, RestContext, audit};
 use muster_kinds::pipelines::Package;
-use muster_model::Namespace;
+use muster_model::{Namespace, ObjectMeta};
 use muster_pipelines::PipelineSpec;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -129,7 +129,7 @@ fn draft_of_run(run: &Value) -> std::result::Result<Value, String> {
             draft["settings"][name] = value.clone();
         }
     }
-    for (name, value) in run["metadata"]["annotations"].as_object().into_iter().flatten() {
+    for (name, value) in run.annotations() {
         if !submit::RUN_SPECIFIC_ANNOTATIONS.contains(&name.as_str()) {
             draft["annotations"][name] = value.clone();
         }

@@ -10,8 +10,8 @@ use muster_kinds::queues::QueueRow;
 use muster_model::finding::FindingPhase;
 use muster_model::secrets::{asterisks, without_secrets};
 use muster_model::{
-    ContainerSpec, GangPhase, GangSpec, JobId, JobKey, JobPhase, Namespace, ObjectKey, Timestamp,
-    Uid,
+    ContainerSpec, GangPhase, GangSpec, JobId, JobKey, JobPhase, Namespace, ObjectKey, ObjectMeta,
+    Timestamp, Uid,
 };
 use muster_state::{Object, Owned, TimerKey, TimerKind};
 use serde::Serialize;
@@ -330,7 +330,7 @@ fn queues(view: View<'_>) -> Vec<QueueRow> {
     let local_queues =
         resource("LocalQueue").into_iter().flat_map(|kind| objects_of(state, "", kind, None));
     let rows = local_queues.filter_map(|queue| {
-        let namespace = Namespace::new(queue["metadata"]["namespace"].as_str()?).ok()?;
+        let namespace = Namespace::new(queue.namespace()?).ok()?;
         let namespaces = vec![namespace.to_string()];
         is_allowed(caller, "list", "LocalQueue", Some(&namespace))
             .then(|| QueueRow { namespaces, ..QueueRow::of(&queue) })

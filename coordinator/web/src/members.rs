@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_controllers::OWNER_BINDING;
+use muster_model::ObjectMeta;
 use serde_json::{Value, json};
 
 use super::view::{View, parse_object, truncate_text};
@@ -12,7 +13,7 @@ use super::view::{View, parse_object, truncate_text};
 pub fn role_of_binding(binding: &Value) -> &str {
     let is_cluster_wide = binding["kind"] == "ClusterRoleBinding";
     match binding["roleRef"]["name"].as_str().unwrap_or_default() {
-        _ if !is_cluster_wide && binding["metadata"]["name"] == OWNER_BINDING => "owner",
+        _ if !is_cluster_wide && binding.name() == OWNER_BINDING => "owner",
         "cluster-admin" if is_cluster_wide => "admin",
         // Bound in the whole cluster, `admin` gives no more than `edit`.
         "admin" | "kubeflow-admin" if is_cluster_wide => "editor",

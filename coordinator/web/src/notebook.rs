@@ -7,8 +7,8 @@ use muster_driver::Clock;
 use muster_kinds::notebooks::{NotebookPhase, NotebookStatus, STOPPED_ANNOTATION, is_stopped};
 use muster_kinds::tensorboards::ROUTE_PREFIX;
 use muster_kinds::{rfc3339, timestamp};
-use muster_model::TokenId;
 use muster_model::{GpuVendor, ObjectKey};
+use muster_model::{ObjectMeta, TokenId};
 use muster_proto::v1::NotebookLink;
 use muster_state::State;
 use muster_state::{Job, Object};
@@ -165,6 +165,5 @@ pub(super) fn with_port(mut response: HttpResponse, port: Option<u16>) -> HttpRe
 
 /// Adds to a merge patch what stops or starts a notebook.
 pub(super) fn set_stopped(patch: &mut Value, stops: bool) {
-    patch["metadata"]["annotations"][STOPPED_ANNOTATION] =
-        stops.then(|| rfc3339(Clock.now())).into();
+    patch.set_annotation(STOPPED_ANNOTATION, stops.then(|| rfc3339(Clock.now())));
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::{Caller, RestContext, has_only_amd_gpus};
 use muster_kinds::notebooks::{DEFAULT_IMAGE, GPU_IMAGE, NotebookRequest};
-use muster_model::GpuVendor;
 use muster_model::annotations::MOUNTS;
+use muster_model::{GpuVendor, ObjectMeta};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ impl Form {
     fn manifest(self, namespace: &str, vendor: GpuVendor) -> Value {
         let mut manifest = self.request.manifest(namespace, vendor);
         for (key, value) in self.labels {
-            manifest["metadata"]["labels"][key] = value.into();
+            manifest.set_label(&key, value);
         }
 
         let mut data_sets = Vec::new();
@@ -62,7 +62,7 @@ impl Form {
         }
 
         if !data_sets.is_empty() {
-            manifest["metadata"]["annotations"][MOUNTS] = data_sets.join(", ").into();
+            manifest.set_annotation(MOUNTS, data_sets.join(", "));
         }
         if !claims.is_empty() {
             let pod = &mut manifest["spec"]["template"]["spec"];

@@ -11,7 +11,7 @@ use muster_model::run_summary::{
     LastValue, PLACEHOLDER_COMMAND, REPEATS, RunPhase, RunSummary, unescape,
 };
 use muster_model::secrets::{asterisks, without_secrets};
-use muster_model::{ConditionType, JobId, JobPhase};
+use muster_model::{ConditionType, JobId, JobPhase, ObjectMeta};
 use muster_state::{Job, State};
 use serde_json::Value;
 
@@ -60,7 +60,7 @@ fn summary(state: &State, job: &Job) -> serde_json::Result<RunSummary> {
         number: state.can_keep_run(job).then(|| job.run_number()),
         is_replaced: job.key.is_earlier_run(),
         program: options.run.map(str::to_owned),
-        repeats: manifest["metadata"]["annotations"][REPEATS].as_str().map(str::to_owned),
+        repeats: manifest.annotation(REPEATS).map(str::to_owned),
         command: without_secrets(typed_command(job, &manifest), asterisks),
         directory: options.submit_dir.unwrap_or_default().to_owned(),
         created_ms: job.created.0,

@@ -13,7 +13,7 @@ use muster_driver::{Clock, DriverError};
 use muster_kinds::pipelines::Package;
 use muster_kinds::{Document, Rejection, Resource, parse_documents};
 use muster_model::annotations::{ORIGIN, RUN};
-use muster_model::{Action, Namespace, Uid};
+use muster_model::{Action, MetaField, Namespace, ObjectMeta, Uid};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -153,8 +153,7 @@ fn write(
         ));
     }
 
-    let named =
-        document.value["metadata"]["namespace"].as_str().and_then(|name| Namespace::new(name).ok());
+    let named = document.value.namespace().and_then(|name| Namespace::new(name).ok());
     let namespace = named.unwrap_or_else(|| namespace.clone());
     let access_request = AccessRequest {
         resource,
@@ -289,8 +288,8 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
 
     let name = format!("{:.32}-{}", muster_model::RunNumber::split(&subject.name).0, name_suffix());
     let mut metadata = json!({"name": name, "namespace": subject.namespace});
-    for field in ["labels", "annotations"] {
-        if let Some(kept) = old["metadata"].get(field) {
+    for field in [MetaField::Labels, MetaField::Annotations].map(MetaField::key) {
+        if let Some(kept) = old.metadata().get(field) {
             metadata[field] = kept.clone();
         }
     }

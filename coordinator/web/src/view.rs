@@ -7,7 +7,9 @@ use muster_apimachinery::Query;
 use muster_apiserver::{Caller, LeaderView};
 use muster_diagnosis::reports::Reports;
 use muster_kinds::{ResourceStatus, UnreadableStatus};
-use muster_model::{EventId, Namespace, ObjectKey, Resources, RoleSpec, Severity, Uid};
+use muster_model::{
+    EventId, MetaField, Namespace, ObjectKey, ObjectMeta, Resources, RoleSpec, Severity, Uid,
+};
 use muster_sessions::traffic::Traffic;
 use muster_state::{Object, Owned, State};
 use parking_lot::Mutex;
@@ -142,7 +144,7 @@ impl<'v> View<'v> {
 /// Returns an object with its uid and status.
 pub(super) fn parse_object(key: &ObjectKey, object: &Object) -> Result<Value, UnreadableStatus> {
     let mut value: Value = object.manifest(key)?;
-    value["metadata"]["uid"] = json!(object.uid);
+    value.set_meta(MetaField::Uid, object.uid.0.as_str());
     if let Some(text) = &object.status {
         value["status"] = muster_kinds::shown_status(text);
     }

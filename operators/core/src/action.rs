@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_model::{ConditionType, Generation, Rank, Timestamp};
+use muster_model::{ConditionType, Generation, ObjectMeta, Rank, StatusConditions, Timestamp};
 use serde_json::Value;
 
 use crate::dependents::Dependents;
@@ -71,18 +71,14 @@ pub enum Predecessor {
 impl Predecessor {
     /// Reads a JobSet or a Job.
     pub fn read(object: &Value) -> Self {
-        let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-        for condition in conditions.filter(|condition| condition["status"] == "True") {
-            match condition["type"].as_str() {
-                Some("Complete" | "Completed") => return Self::Succeeded,
-                Some("Failed") => {
-                    let message = condition["message"].as_str().unwrap_or_default().to_owned();
-                    return Self::Failed { message };
-                }
+        for condition in StatusConditions::of(object).iter().filter(|known| known.holds()) {
+            match condition.kind() {
+                "Complete" | "Completed" => return Self::Succeeded,
+                "Failed" => return Self::Failed { message: condition.message().to_owned() },
                 _ => {}
             }
         }
-        if object["metadata"]["deletionTimestamp"].is_string() {
+        if object.is_deleting() {
             Self::Deleting
         } else if object["spec"]["suspend"] == true {
             Self::Suspended

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_model::Rank;
+use muster_model::{MetaField, ObjectMeta, Rank};
 use serde_json::{Value, json};
 
 use crate::job::Job;
@@ -62,9 +62,8 @@ pub enum IfExists {
 impl Dependent {
     /// Gives `object` its name and its owner.
     pub(crate) fn new(job: &Job, name: &str, mut object: Value, if_exists: IfExists) -> Self {
-        let metadata = &mut object["metadata"];
-        metadata["name"] = json!(name);
-        metadata["ownerReferences"] = job.owner_references();
+        object.set_meta(MetaField::Name, name);
+        object.set_meta(MetaField::OwnerReferences, job.owner_references());
         let text = |field: &str| object[field].as_str().unwrap_or_default();
         let plural = format!("{}s", text("kind").to_ascii_lowercase());
         let collection = api_path(text("apiVersion"), Some(&job.namespace), &plural);
@@ -122,7 +121,7 @@ impl Plan {
             // All jobs of a runtime that names a subdomain share its Service, so none owns it.
             let selector = selector(Rank(0), &[OPERATOR_LABEL]);
             let mut shared = service(self.subdomain(), selector, Vec::new());
-            shared.object["metadata"]["ownerReferences"] = Value::Null;
+            shared.object.set_meta(MetaField::OwnerReferences, Value::Null);
             Dependent { if_exists: IfExists::Use, ..shared }
         });
         own.chain(shared).collect()
@@ -144,21 +143,20 @@ impl Plan {
         let mut claims = Vec::new();
         for policy in self.claim_policies() {
             for template in items(&policy["templates"]) {
-                let Some(name) = template["metadata"]["name"].as_str() else { continue };
-                let metadata = &template["metadata"];
+                let Some(name) = template.given_name() else { continue };
                 let object = json!({
                     "apiVersion": "v1",
                     "kind": "PersistentVolumeClaim",
                     "metadata": {
-                        "labels": metadata["labels"],
-                        "annotations": metadata["annotations"],
+                        "labels": template.meta(MetaField::Labels),
+                        "annotations": template.meta(MetaField::Annotations),
                     },
                     "spec": template["spec"],
                 });
                 let name = format!("{name}-{}", self.job.name);
                 let mut claim = Dependent::new(&self.job, &name, object, IfExists::Use);
                 if policy["retentionPolicy"]["whenDeleted"] == "Retain" {
-                    claim.object["metadata"]["ownerReferences"] = Value::Null;
+                    claim.object.set_meta(MetaField::OwnerReferences, Value::Null);
                 }
                 claims.push(claim);
             }

@@ -2,7 +2,7 @@
 
 use muster_kinds::Resource;
 use muster_model::annotations::OPERATOR_STATE;
-use muster_model::{ConditionType, Millis, Uid};
+use muster_model::{ConditionType, MetaField, Millis, ObjectMeta, Uid, controlled_by};
 use serde_json::{Value, json};
 
 use crate::dependents::api_path;
@@ -47,10 +47,8 @@ pub struct Job {
 impl Job {
     /// Reads an object of `resource`.
     pub fn read(resource: Resource, object: &Value) -> Self {
-        let metadata = &object["metadata"];
-        let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
-        let uid = Uid(text("uid"));
-        let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
+        let uid = Uid(object.uid().to_owned());
+        let mut annotations = object.annotations().clone();
         let stored = annotations.shift_remove(OPERATOR_STATE);
         let ledger =
             stored.as_ref().and_then(Value::as_str).and_then(|text| Ledger::read(text, &uid));
@@ -59,9 +57,9 @@ impl Job {
             "apiVersion": resource.info().api_version(),
             "kind": resource.info().kind,
             "metadata": {
-                "name": metadata["name"],
-                "namespace": metadata["namespace"],
-                "labels": metadata["labels"],
+                "name": object.meta(MetaField::Name),
+                "namespace": object.meta(MetaField::Namespace),
+                "labels": object.meta(MetaField::Labels),
                 "annotations": annotations,
             },
             "spec": object["spec"],
@@ -69,14 +67,14 @@ impl Job {
 
         Self {
             resource,
-            namespace: text("namespace"),
-            name: text("name"),
+            namespace: object.namespace().unwrap_or_default().to_owned(),
+            name: object.name().to_owned(),
             uid,
-            resource_version: text("resourceVersion"),
+            resource_version: object.resource_version().to_owned(),
             ledger,
             manifest,
             status: Status::read(&object["status"]),
-            is_deleting: metadata["deletionTimestamp"].is_string(),
+            is_deleting: object.is_deleting(),
         }
     }
 
@@ -93,14 +91,8 @@ impl Job {
 
     /// The `ownerReferences` of an object that the job controls.
     pub fn owner_references(&self) -> Value {
-        json!([{
-            "apiVersion": self.manifest["apiVersion"],
-            "kind": self.manifest["kind"],
-            "name": self.name,
-            "uid": self.uid,
-            "controller": true,
-            "blockOwnerDeletion": true,
-        }])
+        let info = self.resource.info();
+        controlled_by(&info.api_version(), info.kind, &self.name, &self.uid.0)
     }
 
     /// The status as it is stored.

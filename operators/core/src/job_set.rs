@@ -2,8 +2,8 @@
 //! pods also have on a Muster cluster.
 
 use muster_kinds::ReplicatedJob;
-use muster_model::Rank;
-use serde_json::{Value, json};
+use muster_model::{ObjectMeta, Rank};
+use serde_json::Value;
 
 use crate::job::TRAIN_JOB;
 use crate::ledger::Ledger;
@@ -17,8 +17,7 @@ const MAX_LABEL_VALUE_LEN: usize = 63;
 
 /// Warns about the fields of a runtime's `spec` that only JobSet acts on.
 pub(crate) fn unused_fields(runtime: &Value) -> Vec<String> {
-    let is_exclusive =
-        |object: &Value| object["metadata"]["annotations"][EXCLUSIVE_TOPOLOGY].is_string();
+    let is_exclusive = |object: &Value| object.annotation(EXCLUSIVE_TOPOLOGY).is_some();
     let mut warnings = Vec::new();
     for job in items(&runtime["template"]["spec"]["replicatedJobs"]) {
         let mut warn = |field: &str, effect: &str| {
@@ -53,12 +52,12 @@ impl Plan {
     /// Completes the pod of a rank, whose containers have their variables already.
     pub(crate) fn add_job_set_fields(&self, pod: &mut Value, rank: Rank, ledger: &Ledger) {
         if self.job.kind() == TRAIN_JOB {
-            self.add_job_set_metadata(&mut pod["metadata"], rank, ledger);
+            self.add_job_set_metadata(pod, rank, ledger);
             self.add_to_init_containers(&mut pod["spec"], rank);
         }
     }
 
-    fn add_job_set_metadata(&self, metadata: &mut Value, rank: Rank, ledger: &Ledger) {
+    fn add_job_set_metadata(&self, pod: &mut Value, rank: Rank, ledger: &Ledger) {
         let name = &self.gang.role(self.role_of(rank)).name.0;
         // Each replicated job is one Job here, whatever its `replicas`.
         let mut jobs = Vec::new();
@@ -83,18 +82,19 @@ impl Plan {
         fields.extend(self.coordinator().map(|host| ("coordinator", host)));
         for (key, value) in self.labels(rank) {
             if key.starts_with(PREFIX) {
-                metadata["annotations"][key] = json!(value);
+                pod.set_annotation(&key, value);
             }
         }
         for (field, value) in fields {
             let key = format!("{PREFIX}{field}");
-            metadata["annotations"][&key] = json!(value);
+            pod.set_annotation(&key, value.as_str());
             if value.len() <= MAX_LABEL_VALUE_LEN {
-                metadata["labels"][&key] = json!(value);
+                pod.set_label(&key, value);
             }
         }
 
-        metadata["labels"]["job-name"] = metadata["labels"]["batch.kubernetes.io/job-name"].clone();
+        let job_name = pod.label("batch.kubernetes.io/job-name").map(str::to_owned);
+        pod.set_label("job-name", job_name);
     }
 
     /// The DNS name of the pod that the runtime names as its coordinator. Admission has warned

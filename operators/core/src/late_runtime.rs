@@ -6,8 +6,7 @@ use serde_json::json;
 
 use crate::action::{Observation, Outcome};
 use crate::ledger::Phase;
-use crate::pod::time;
-use crate::status::waiting_condition;
+use crate::status::waiting_since;
 
 /// Runtimes are not watched. A job looks again after a quarter of the time that it has waited,
 /// within these bounds.
@@ -39,7 +38,7 @@ pub(crate) fn wait(seen: &Observation<'_>) -> Outcome {
 
     let mut status = json!({});
     job.status.add_waiting_condition(&mut status, REASON, &message, seen.now);
-    let since = waiting_condition(&status).and_then(|known| time(&known["lastTransitionTime"]));
+    let since = waiting_since(&status);
     let waited = seen.now.since(since.unwrap_or(seen.now));
 
     let mut outcome = Outcome::default();

@@ -45,7 +45,7 @@ pub use job::{Job, kinds};
 pub use ledger::Ledger;
 pub use nodes::{NodeFault, Nodes};
 pub use plan::{InvalidJob, Plan};
-pub use pod::{GATE, OPERATOR_LABEL, Pod, STOP_DEADLINE_SECONDS, controller_of, items};
+pub use pod::{GATE, OPERATOR_LABEL, Pod, STOP_DEADLINE_SECONDS, items};
 pub use pod_group::VOLCANO;
 pub use pod_template::JOB_NAME_LABEL;
 pub use settings::Settings;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use muster_model::Timestamp;
+use muster_kinds::timestamp;
+use muster_model::{StatusConditions, Timestamp};
 use serde_json::Value;
 
-use crate::pod::{items, time};
+use crate::pod::items;
 
 /// The taint with which an administrator declares that a node is shut down.
 pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -27,14 +28,15 @@ pub enum NodeFault {
 impl NodeFault {
     /// Reads a Node. Returns `None` if it is healthy.
     pub fn read(node: &Value) -> Option<Self> {
-        let ready = items(&node["status"]["conditions"]).find(|known| known["type"] == "Ready")?;
-        if ready["status"] == "True" {
+        let ready = StatusConditions::of(node).find("Ready")?;
+        if ready.holds() {
             return None;
         }
         if items(&node["spec"]["taints"]).any(|taint| taint["key"] == OUT_OF_SERVICE) {
             return Some(Self::OutOfService);
         }
-        let since = time(&ready["lastTransitionTime"]).or(time(&ready["lastHeartbeatTime"]));
+        let since =
+            timestamp(ready.last_transition_time()).or(timestamp(ready.last_heartbeat_time()));
         Some(Self::NotReady { since: since.unwrap_or_default() })
     }
 

@@ -1,7 +1,10 @@
 //! The few facts about a pod that decisions depend on. The cache holds nothing else.
 
 use muster_model::annotations::GENERATION;
-use muster_model::{ExitStatus, Generation, Millis, Timestamp, Uid};
+use muster_model::{
+    ConditionStatus, ExitStatus, Generation, MetaField, Millis, ObjectMeta, StatusConditions,
+    Timestamp, Uid,
+};
 use serde_json::Value;
 
 use crate::sidecar;
@@ -116,12 +119,6 @@ impl ContainerExit {
     }
 }
 
-/// The uid of the controller of an object.
-pub fn controller_of(object: &Value) -> Option<&str> {
-    let mut owners = items(&object["metadata"]["ownerReferences"]);
-    owners.find(|owner| owner["controller"] == true)?["uid"].as_str()
-}
-
 /// Returns the items of a JSON list, or none.
 pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
@@ -138,13 +135,9 @@ pub(crate) fn nonempty(value: &Value) -> Option<&str> {
 impl Pod {
     /// Reads a pod. Returns `None` if it has no controller.
     pub fn read(object: &Value) -> Option<Self> {
-        let metadata = &object["metadata"];
         let spec = &object["spec"];
         let status = &object["status"];
-        let condition = |name: &str, holds: &str| {
-            items(&status["conditions"])
-                .find(|known| known["type"] == name && known["status"] == holds)
-        };
+        let conditions = StatusConditions::of(object);
 
         let phase = match status["phase"].as_str() {
             Some("Running") => PodPhase::Running,
@@ -156,48 +149,41 @@ impl Pod {
         let mut containers = items(&status["containerStatuses"]).peekable();
         let have_ended =
             containers.peek().is_some() && containers.all(|container| has_ended(spec, container));
-        let created = time(&metadata["creationTimestamp"]).unwrap_or_default();
-        let grace = metadata["deletionGracePeriodSeconds"].as_u64().unwrap_or(0);
-        let disruption = condition("DisruptionTarget", "True").or_else(|| {
-            (phase == PodPhase::Failed && nonempty(&status["reason"]).is_some()).then_some(status)
-        });
-        let is_blameless = |cause: &&Value| {
-            cause["type"] == "DisruptionTarget"
-                || NODE_REASONS.iter().any(|reason| cause["reason"] == *reason)
-        };
-        let disrupted = disruption
-            .filter(is_blameless)
-            .map(|cause| time(&cause["lastTransitionTime"]).unwrap_or(created));
-
+        let created = time(object.meta(MetaField::CreationTimestamp)).unwrap_or_default();
+        let grace = object.meta(MetaField::DeletionGracePeriodSeconds).as_u64().unwrap_or(0);
+        let (disruption, disrupted) = disruption(object, phase, created).unzip();
         // A pod with a nominated node is waiting for the victims of its preemption.
-        let unschedulable = condition("PodScheduled", "False").filter(|known| {
-            known["reason"] == "Unschedulable" && nonempty(&status["nominatedNodeName"]).is_none()
+        let unschedulable = conditions.find("PodScheduled").filter(|known| {
+            known.status() == Some(ConditionStatus::False)
+                && known.reason() == "Unschedulable"
+                && nonempty(&status["nominatedNodeName"]).is_none()
         });
-        let generation =
-            metadata["annotations"][GENERATION].as_str().and_then(|text| text.parse().ok());
+
+        let generation = object.annotation(GENERATION).and_then(|text| text.parse().ok());
         Some(Self {
-            name: metadata["name"].as_str()?.to_owned(),
-            uid: Uid(metadata["uid"].as_str()?.to_owned()),
-            owner: Uid(controller_of(object)?.to_owned()),
+            name: object.given_name()?.to_owned(),
+            uid: Uid(object.meta(MetaField::Uid).as_str()?.to_owned()),
+            owner: Uid(object.controller_uid()?.to_owned()),
             node: nonempty(&spec["nodeName"]).map(str::to_owned),
             generation: generation.filter(|number| *number < u32::MAX).map(Generation),
             created,
-            deleted: time(&metadata["deletionTimestamp"])
+            deleted: time(object.meta(MetaField::DeletionTimestamp))
                 .map(|end| Timestamp(end.0.saturating_sub(grace.saturating_mul(1000)))),
             phase,
             address: nonempty(&status["podIP"]).map(str::to_owned),
             is_gated: items(&spec["schedulingGates"]).any(|gate| gate["name"] == GATE),
-            is_ready: condition("Ready", "True").is_some(),
+            is_ready: conditions.holds("Ready"),
             is_over: matches!(phase, PodPhase::Succeeded | PodPhase::Failed) || have_ended,
-            disruption: disruption.map(explanation),
-            disrupted,
+            disruption,
+            disrupted: disrupted.flatten(),
             is_stopped: spec["activeDeadlineSeconds"] == STOP_DEADLINE_SECONDS,
             grace: Millis::from_secs(
                 spec["terminationGracePeriodSeconds"].as_u64().unwrap_or(DEFAULT_GRACE_SECONDS),
             ),
             priority: spec["priority"].as_i64().and_then(|n| n.try_into().ok()).unwrap_or(0),
             hindrance: unschedulable
-                .map(|condition| Hindrance::Unschedulable { message: explanation(condition) })
+                .map(|known| explanation(known.reason(), known.message()))
+                .map(|message| Hindrance::Unschedulable { message })
                 .or_else(|| waiting_container(status))
                 .map(Box::new),
             exits: exits(spec, status),
@@ -253,10 +239,29 @@ impl Pod {
     }
 }
 
-/// The `reason` and the `message` of a condition or a state.
-fn explanation(state: &Value) -> String {
-    let parts: Vec<&str> =
-        [&state["reason"], &state["message"]].into_iter().filter_map(nonempty).collect();
+/// Says why the cluster ends a pod, and since when if the pod is not to blame.
+fn disruption(
+    pod: &Value,
+    phase: PodPhase,
+    created: Timestamp,
+) -> Option<(String, Option<Timestamp>)> {
+    let target = StatusConditions::of(pod).find("DisruptionTarget");
+    if let Some(target) = target.filter(|target| target.holds()) {
+        let since = muster_kinds::timestamp(target.last_transition_time()).unwrap_or(created);
+        return Some((explanation(target.reason(), target.message()), Some(since)));
+    }
+    let reason = nonempty(&pod["status"]["reason"])?;
+    let since = NODE_REASONS.contains(&reason).then_some(created);
+    (phase == PodPhase::Failed).then(|| (state_explanation(&pod["status"]), since))
+}
+
+fn state_explanation(state: &Value) -> String {
+    let text = |field: &str| state[field].as_str().unwrap_or_default();
+    explanation(text("reason"), text("message"))
+}
+
+fn explanation(reason: &str, message: &str) -> String {
+    let parts: Vec<&str> = [reason, message].into_iter().filter(|part| !part.is_empty()).collect();
     parts.join(": ").chars().take(MAX_LOG_CHARS).collect()
 }
 
@@ -267,7 +272,7 @@ fn waiting_container(status: &Value) -> Option<Hindrance> {
     let state = states.find(|state| {
         nonempty(&state["reason"]).is_some_and(|reason| !NORMAL_WAITS.contains(&reason))
     })?;
-    Some(Hindrance::ContainerWaits { message: explanation(state) })
+    Some(Hindrance::ContainerWaits { message: state_explanation(state) })
 }
 
 /// Whether the container with this status has ended for good.

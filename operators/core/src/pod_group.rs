@@ -2,7 +2,7 @@
 //! scheduler-plugins.
 
 use muster_kinds::QUEUE_LABEL;
-use muster_model::{Resources, RoleSpec};
+use muster_model::{MetaField, ObjectMeta, Resources, RoleSpec};
 use serde_json::{Map, Value, json};
 
 use crate::dependents::{Dependent, IfExists};
@@ -38,7 +38,7 @@ impl Placement {
         let own_scheduler = specs()
             .filter_map(|spec| nonempty(&spec["schedulerName"]))
             .find(|name| *name != DEFAULT_SCHEDULER);
-        let has_queue = nonempty(&job.manifest["metadata"]["labels"][QUEUE_LABEL]).is_some();
+        let has_queue = job.manifest.label(QUEUE_LABEL).is_some_and(|queue| !queue.is_empty());
         let configured = settings.gang_scheduler.as_deref();
         let gang_scheduler =
             configured.filter(|name| own_scheduler.map_or(!has_queue, |own| own == *name));
@@ -96,13 +96,12 @@ impl Placement {
         let scheduler = match self {
             Self::Operator | Self::External => None,
             Self::Volcano => {
-                let annotations = &mut pod["metadata"]["annotations"];
-                annotations["scheduling.k8s.io/group-name"] = json!(group);
-                annotations["volcano.sh/task-spec"] = json!(role.name.lower());
+                pod.set_annotation("scheduling.k8s.io/group-name", group);
+                pod.set_annotation("volcano.sh/task-spec", role.name.lower());
                 Some(VOLCANO)
             }
             Self::Coscheduling { scheduler } => {
-                pod["metadata"]["labels"]["scheduling.x-k8s.io/pod-group"] = json!(group);
+                pod.set_label("scheduling.x-k8s.io/pod-group", group);
                 scheduler.as_deref()
             }
         };
@@ -122,9 +121,9 @@ fn queue_overrides(job: &Job) -> Vec<(String, &Value)> {
     let spec = &job.manifest["spec"];
     let mut queues = vec![("spec.annotations".to_owned(), &spec["annotations"][QUEUE_ANNOTATION])];
     for (index, patch) in items(&spec["runtimePatches"]).enumerate() {
-        let metadata = &patch["trainingRuntimeSpec"]["template"]["metadata"];
+        let annotations = patch["trainingRuntimeSpec"]["template"].meta(MetaField::Annotations);
         let path = format!("spec.runtimePatches[{index}].trainingRuntimeSpec.template.metadata");
-        queues.push((path, &metadata["annotations"][QUEUE_ANNOTATION]));
+        queues.push((path, &annotations[QUEUE_ANNOTATION]));
     }
     queues.retain(|(_, queue)| nonempty(queue).is_some());
     queues
@@ -163,8 +162,9 @@ impl Plan {
 
         if self.placement == Placement::Volcano {
             let of_patch = queue_overrides(&self.job).pop().map_or(&Value::Null, |(_, name)| name);
-            let of_job = &self.job.manifest["metadata"]["annotations"][QUEUE_ANNOTATION];
-            let of_job_set = &self.runtime["template"]["metadata"]["annotations"][QUEUE_ANNOTATION];
+            let of_job = &self.job.manifest.meta(MetaField::Annotations)[QUEUE_ANNOTATION];
+            let of_job_set =
+                &self.runtime["template"].meta(MetaField::Annotations)[QUEUE_ANNOTATION];
             set("queue", &[&policy["queue"], of_patch, of_job, of_job_set, &json!("default")]);
             let of_pods = &self.templates[0]["spec"]["priorityClassName"];
             set("priorityClassName", &[&policy["priorityClass"], of_pods]);
@@ -178,10 +178,9 @@ impl Plan {
         // Volcano's plugins read annotations such as `sla-waiting-time` there. Of upstream's
         // operators, only that of the v1 kinds passes them on.
         if self.job.resource.info().version == "v1" {
-            let annotations = self.job.manifest["metadata"]["annotations"].as_object();
-            let mut annotations = annotations.cloned().unwrap_or_default();
+            let mut annotations = self.job.manifest.annotations().clone();
             annotations.shift_remove(LAST_APPLIED);
-            object["metadata"]["annotations"] = annotations.into();
+            object.set_meta(MetaField::Annotations, annotations);
         }
         Some(Dependent::new(&self.job, &self.group_name, object, if_exists))
     }

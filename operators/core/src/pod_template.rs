@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use muster_kinds::replica_labels;
 use muster_model::annotations::{GENERATION, RANK};
-use muster_model::{EnvTemplate, Part, Rank, RoleIndex, Roster, Variable};
+use muster_model::{EnvTemplate, MetaField, ObjectMeta, Part, Rank, RoleIndex, Roster, Variable};
 use serde_json::{Value, json};
 
 use crate::job::TRAIN_JOB;
@@ -109,8 +109,8 @@ impl Plan {
     }
 
     fn metadata(&self, replica: &Replica<'_>) -> Value {
-        let written = &self.templates[replica.role.0]["metadata"];
-        let mut annotations = written["annotations"].clone();
+        let written = &self.templates[replica.role.0];
+        let mut annotations = written.meta(MetaField::Annotations).clone();
         annotations[GENERATION] = json!(replica.ledger.generation.to_string());
         annotations[RANK] = json!(replica.rank.to_string());
         if self.job.kind() == TRAIN_JOB {
@@ -121,7 +121,7 @@ impl Plan {
             "namespace": self.job.namespace,
             "labels": self.labels(replica.rank),
             "annotations": annotations,
-            "finalizers": written["finalizers"],
+            "finalizers": written.meta(MetaField::Finalizers),
             "ownerReferences": self.job.owner_references(),
         })
     }

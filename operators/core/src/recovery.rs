@@ -2,7 +2,7 @@
 //! can do without.
 
 use muster_model::annotations::RESTART_GANG;
-use muster_model::{Rank, RestartPolicy, RoleIndex, Variable};
+use muster_model::{ObjectMeta, Rank, RestartPolicy, RoleIndex, Variable};
 use serde_json::{Value, json};
 
 use crate::job::TRAIN_JOB;
@@ -42,7 +42,7 @@ impl Plan {
 
     /// Whether the job asks for restarts of the whole gang, or against them.
     pub(crate) fn restart_choice(&self) -> Option<bool> {
-        self.job.manifest["metadata"]["annotations"][RESTART_GANG].as_str()?.parse().ok()
+        self.job.manifest.annotation(RESTART_GANG)?.parse().ok()
     }
 
     pub(crate) fn is_launcher(&self, rank: Rank) -> bool {

@@ -1,15 +1,16 @@
 //! Reads the status of a job, and derives the next one from the ledger.
 
-use muster_kinds::{JobView, RoleCounts, rfc3339, show};
+use muster_kinds::{JobView, RoleCounts, show, timestamp};
 use muster_model::{
-    Condition, ConditionType, Conditions, JobKey, JobKind, JobName, Namespace, Timestamp,
+    Condition, ConditionType, Conditions, JobKey, JobKind, JobName, Namespace, StatusCondition,
+    StatusConditions, Timestamp, condition_json,
 };
 use serde_json::{Value, json};
 
 use crate::action::Action;
 use crate::job::{Job, TRAIN_JOB};
 use crate::ledger::{End, Ledger, Phase};
-use crate::pod::{items, time};
+use crate::pod::time;
 use crate::pod_template::list;
 
 const MAX_MESSAGE_CHARS: usize = 8192;
@@ -31,7 +32,10 @@ impl Status {
     pub(crate) fn read(status: &Value) -> Self {
         Self {
             stored: status.clone(),
-            conditions: items(&status["conditions"]).filter_map(read_condition).collect(),
+            conditions: StatusConditions::of_status(status)
+                .iter()
+                .filter_map(read_condition)
+                .collect(),
             started: time(&status["startTime"]),
             completed: time(&status["completionTime"]),
         }
@@ -51,24 +55,24 @@ impl Status {
         message: &str,
         now: Timestamp,
     ) {
-        let since = waiting_condition(&self.stored).and_then(|it| time(&it["lastTransitionTime"]));
-        list(&mut status["conditions"]).push(json!({
-            "type": WAITING,
-            "status": "True",
-            "reason": reason,
-            "message": message.chars().take(MAX_MESSAGE_CHARS).collect::<String>(),
-            "lastTransitionTime": rfc3339(since.unwrap_or(now)),
-        }));
+        let since = waiting_since(&self.stored).unwrap_or(now);
+        let message: String = message.chars().take(MAX_MESSAGE_CHARS).collect();
+        list(&mut status["conditions"])
+            .push(condition_json(WAITING, true, reason, &message, since));
     }
 }
 
 /// The condition that [`Status::add_waiting_condition`] has added to a status.
-pub(crate) fn waiting_condition(status: &Value) -> Option<&Value> {
-    items(&status["conditions"]).find(|condition| condition["type"] == WAITING)
+pub(crate) fn waiting_condition(status: &Value) -> Option<StatusCondition<'_>> {
+    StatusConditions::of_status(status).find(WAITING)
 }
 
-fn read_condition(condition: &Value) -> Option<Condition> {
-    let kind = match condition["type"].as_str()? {
+pub(crate) fn waiting_since(status: &Value) -> Option<Timestamp> {
+    timestamp(waiting_condition(status)?.last_transition_time())
+}
+
+fn read_condition(condition: StatusCondition<'_>) -> Option<Condition> {
+    let kind = match condition.kind() {
         "Created" => ConditionType::Created,
         "Running" => ConditionType::Running,
         "Restarting" => ConditionType::Restarting,
@@ -77,14 +81,13 @@ fn read_condition(condition: &Value) -> Option<Condition> {
         "Failed" => ConditionType::Failed,
         _ => return None,
     };
-    let text = |field: &str| condition[field].as_str().unwrap_or_default().to_owned();
-    let transitioned = time(&condition["lastTransitionTime"]).unwrap_or_default();
+    let transitioned = timestamp(condition.last_transition_time()).unwrap_or_default();
     Some(Condition {
         kind,
-        status: condition["status"] == "True",
-        reason: text("reason"),
-        message: text("message"),
-        updated: time(&condition["lastUpdateTime"]).unwrap_or(transitioned),
+        status: condition.holds(),
+        reason: condition.reason().to_owned(),
+        message: condition.message().to_owned(),
+        updated: timestamp(condition.last_update_time()).unwrap_or(transitioned),
         transitioned,
         overdue: false,
     })

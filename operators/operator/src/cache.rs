@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use muster_kinds::Resource;
-use muster_model::{Millis, Timestamp, Uid};
+use muster_model::{MetaField, Millis, ObjectMeta, Timestamp, Uid};
 use muster_operator_core::{Claim, Job, NodeFault, Nodes, Pod, TurnPosition, Turns};
 use serde_json::Value;
 
@@ -54,7 +54,7 @@ pub(crate) struct Cache {
 }
 
 fn uid_of(object: &Value) -> Uid {
-    Uid(object["metadata"]["uid"].as_str().unwrap_or_default().to_owned())
+    Uid(object.uid().to_owned())
 }
 
 /// Whether a version of an object may be later than another. Versions that are no numbers have no
@@ -109,17 +109,12 @@ impl Cache {
 
     fn store_job(&mut self, resource: Resource, mut object: Value) {
         let uid = uid_of(&object);
-        let version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
+        let version = object.resource_version().to_owned();
         if self.jobs.get(&uid).is_some_and(|cached| !may_be_later(&version, &cached.version)) {
             return;
         }
-        for (parent, field) in
-            [("/metadata", "managedFields"), ("/metadata/annotations", LAST_APPLIED)]
-        {
-            if let Some(Value::Object(fields)) = object.pointer_mut(parent) {
-                fields.shift_remove(field);
-            }
-        }
+        object.remove_meta(MetaField::ManagedFields);
+        object.remove_annotation(LAST_APPLIED);
         let text = object.to_string().into();
         if let Some(cached) = self.jobs.get_mut(&uid) {
             (cached.version, cached.text) = (version, text);
@@ -227,13 +222,11 @@ impl Cache {
     }
 
     pub(crate) fn apply_node(&mut self, change: Change, now: Timestamp) {
-        let name_of =
-            |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         match change {
             Change::ListStarted => self.listed_nodes.clear(),
             Change::Listed(node) => {
-                self.listed_nodes.insert(name_of(&node));
-                self.set_node(name_of(&node), NodeFault::read(&node));
+                self.listed_nodes.insert(node.name().to_owned());
+                self.set_node(node.name().to_owned(), NodeFault::read(&node));
             }
             Change::ListEnded => {
                 let listed = std::mem::take(&mut self.listed_nodes);
@@ -243,13 +236,13 @@ impl Cache {
                     self.set_node(name, Some(NodeFault::Deleted { at: now }));
                 }
             }
-            Change::Applied(node) => self.set_node(name_of(&node), NodeFault::read(&node)),
+            Change::Applied(node) => self.set_node(node.name().to_owned(), NodeFault::read(&node)),
             Change::Deleted(node) => {
                 self.nodes.retain(|_, fault| match fault {
                     NodeFault::Deleted { at } => now.since(*at) <= DELETED_NODE_RETENTION,
                     _ => true,
                 });
-                self.set_node(name_of(&node), Some(NodeFault::Deleted { at: now }));
+                self.set_node(node.name().to_owned(), Some(NodeFault::Deleted { at: now }));
             }
         }
     }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use clap::{Args, ValueEnum};
 use futures_util::future::join_all;
 use muster_kinds::Resource;
+use muster_model::ObjectMeta;
 use muster_operator_core::{VOLCANO, api_path, items};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -107,8 +108,8 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn is_upstream(name: &Value) -> bool {
-    UPSTREAM_OPERATORS.iter().any(|part| text(name).contains(part))
+fn is_upstream(name: &str) -> bool {
+    UPSTREAM_OPERATORS.iter().any(|part| name.contains(part))
 }
 
 impl Check<'_> {
@@ -369,10 +370,9 @@ impl Check<'_> {
     async fn other_operators(&mut self) -> Result<(), ApiError> {
         let count = self.findings.len();
         self.report("apps/v1", "deployments", |deployment| {
-            let metadata = &deployment["metadata"];
-            let namespace = text(&metadata["namespace"]);
-            let name = text(&metadata["name"]);
-            (is_upstream(&metadata["name"]) && deployment["spec"]["replicas"] != 0).then(|| {
+            let namespace = deployment.namespace().unwrap_or_default();
+            let name = deployment.name();
+            (is_upstream(name) && deployment["spec"]["replicas"] != 0).then(|| {
                 format!(
                     "{name} must not run the same jobs; run `kubectl -n {namespace} scale \
                     deployment {name} --replicas=0`"
@@ -383,10 +383,10 @@ impl Check<'_> {
 
         for plural in ["validatingwebhookconfigurations", "mutatingwebhookconfigurations"] {
             self.report("admissionregistration.k8s.io/v1", plural, |configuration| {
-                let name = text(&configuration["metadata"]["name"]);
+                let name = configuration.name();
                 let mut webhooks = items(&configuration["webhooks"]);
                 webhooks
-                    .any(|webhook| is_upstream(&webhook["clientConfig"]["service"]["name"]))
+                    .any(|webhook| is_upstream(text(&webhook["clientConfig"]["service"]["name"])))
                     .then(|| {
                         format!(
                             "the webhook configuration {name} refuses every change of a job while \
@@ -413,8 +413,7 @@ impl Check<'_> {
         const PLURAL: &str = "clustertrainingruntimes";
         let mut names = Vec::new();
         if self.serves(api_version, PLURAL).await? {
-            let mut collect =
-                |runtime: Value| names.push(text(&runtime["metadata"]["name"]).to_owned());
+            let mut collect = |runtime: Value| names.push(runtime.name().to_owned());
             match self.api.list(&api_path(api_version, None, PLURAL), "", &mut collect).await {
                 Err(error) if error.is(ApiError::FORBIDDEN) => {
                     let message =
@@ -466,11 +465,10 @@ impl Check<'_> {
 
 /// Says how to remove upstream's finalizer from a runtime, if it has it.
 fn describe_finalizer(plural: &str, runtime: &Value) -> Option<String> {
-    let metadata = &runtime["metadata"];
-    let index = items(&metadata["finalizers"]).position(|name| name == UPSTREAM_FINALIZER)?;
-    let object = match metadata["namespace"].as_str() {
-        Some(namespace) => format!("{plural}/{} -n {namespace}", text(&metadata["name"])),
-        None => format!("{plural}/{}", text(&metadata["name"])),
+    let index = runtime.finalizers().iter().position(|name| name == UPSTREAM_FINALIZER)?;
+    let object = match runtime.namespace() {
+        Some(namespace) => format!("{plural}/{} -n {namespace}", runtime.name()),
+        None => format!("{plural}/{}", runtime.name()),
     };
 
     let patch = json!([{"op": "remove", "path": format!("/metadata/finalizers/{index}")}]);

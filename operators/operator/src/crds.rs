@@ -7,6 +7,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use muster_kinds::{Resource, Runtimes};
+use muster_model::ObjectMeta;
 use muster_model::annotations::PACKAGES;
 use serde_json::{Value, json};
 
@@ -60,7 +61,7 @@ fn for_kubernetes(runtime: &Value) -> Option<Value> {
             has_sshd = true;
             *pod = deepspeed_pod(is_launcher);
         }
-        if pod["metadata"]["annotations"].get(PACKAGES).is_some() {
+        if pod.annotations().contains_key(PACKAGES) {
             return None;
         }
 

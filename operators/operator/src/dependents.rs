@@ -1,8 +1,8 @@
 //! Creates the objects that must exist before a job's pods.
 
 use futures_util::future::join_all;
-use muster_model::Generation;
-use muster_operator_core::{Dependent, IfExists, Job, controller_of};
+use muster_model::{Generation, ObjectMeta};
+use muster_operator_core::{Dependent, IfExists, Job};
 
 use crate::api::{ApiError, Patch};
 use crate::controller::Controller;
@@ -95,7 +95,7 @@ async fn create_one(
         return api.create(collection, object).await.map(drop).map_err(refused);
     };
 
-    let is_usable = match controller_of(&existing) {
+    let is_usable = match existing.controller_uid() {
         Some(owner) => owner == job.uid.0,
         None if *if_exists == IfExists::UseIfSameSelector => {
             existing["spec"]["selector"] == object["spec"]["selector"]
@@ -104,9 +104,7 @@ async fn create_one(
     };
 
     match if_exists {
-        _ if !is_usable || existing["metadata"]["deletionTimestamp"].is_string() => {
-            Err(CreateError::taken(kind, name))
-        }
+        _ if !is_usable || existing.is_deleting() => Err(CreateError::taken(kind, name)),
         IfExists::Patch(patch) => {
             api.patch(&dependent.path(), Patch::Merge, patch).await.map(drop).map_err(refused)
         }

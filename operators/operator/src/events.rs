@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{HashSet, VecDeque};
 
-use muster_model::Severity;
+use muster_model::{ObjectMeta, Severity};
 use muster_operator_core::{Job, api_path};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -86,7 +86,7 @@ impl Events {
                 self.added.notified().await;
                 continue;
             };
-            let collection = api_path("v1", event["metadata"]["namespace"].as_str(), "events");
+            let collection = api_path("v1", event.namespace(), "events");
             if let Err(error) = api.create(&collection, &event).await
                 && error.is(ApiError::FORBIDDEN)
                 && !std::mem::replace(&mut has_complained, true)

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use muster_model::annotations::OPERATOR_STATE;
-use muster_model::{ConditionType, Generation, JobKind, Rank, Severity, Uid};
+use muster_model::{ConditionType, Generation, JobKind, ObjectMeta, Rank, Severity, Uid};
 use muster_operator_core::{
     Action, Dependents, GATE, Grace, Job, Ledger, NodeFault, OPERATOR_LABEL, Plan, Pod, Refusal,
-    RefusalKind, STOP_DEADLINE_SECONDS, api_path, controller_of,
+    RefusalKind, STOP_DEADLINE_SECONDS, api_path,
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -195,11 +195,9 @@ impl Execution<'_> {
     async fn delete_object(&self, path: &str) -> Result<(), ApiError> {
         let api = self.controller.api;
         let own =
-            api.get(path).await?.filter(|object| controller_of(object) == Some(&self.job.uid.0));
-        let Some(uid) = own.as_ref().and_then(|object| object["metadata"]["uid"].as_str()) else {
-            return Ok(());
-        };
-        api.delete(path, uid, json!({"propagationPolicy": "Foreground"})).await
+            api.get(path).await?.filter(|object| object.controller_uid() == Some(&self.job.uid.0));
+        let Some(own) = own else { return Ok(()) };
+        api.delete(path, own.uid(), json!({"propagationPolicy": "Foreground"})).await
     }
 
     /// Remembers a refusal for the core, which reports it.
@@ -393,8 +391,8 @@ impl Execution<'_> {
         match api.get(&format!("{collection}/{name}")).await.map_err(CreateError::Temporary)? {
             None => Err(CreateError::Temporary(error)),
             Some(pod)
-                if controller_of(&pod) == Some(&self.job.uid.0)
-                    && pod["metadata"]["labels"][OPERATOR_LABEL].is_string() =>
+                if pod.controller_uid() == Some(&self.job.uid.0)
+                    && pod.label(OPERATOR_LABEL).is_some() =>
             {
                 Ok(())
             }

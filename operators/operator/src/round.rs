@@ -5,10 +5,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_model::{Generation, Uid};
+use muster_model::{Generation, MetaField, ObjectMeta, Uid};
 use muster_operator_core::{
     Action, Dependents, InvalidJob, JOB_NAME_LABEL, Job, OPERATOR_LABEL, Observation, Outcome,
-    Plan, Pod, Predecessor, Refusal, api_path, controller_of, reconcile,
+    Plan, Pod, Predecessor, Refusal, api_path, reconcile,
 };
 use muster_service::Backoff;
 use serde_json::{Value, json};
@@ -181,13 +181,12 @@ async fn runtime(controller: &Controller<'_>, job: &Job) -> Result<Option<Value>
             .and_then(|text| serde_json::from_str(text).ok()));
     }
     let Some(found) = api.get(&path).await? else { return Ok(None) };
-    let metadata = &found["metadata"];
     let runtime = json!({
         "kind": found["kind"],
         "metadata": {
-            "name": metadata["name"],
-            "namespace": metadata["namespace"],
-            "labels": metadata["labels"],
+            "name": found.meta(MetaField::Name),
+            "namespace": found.meta(MetaField::Namespace),
+            "labels": found.meta(MetaField::Labels),
         },
         "spec": found["spec"],
     });
@@ -209,7 +208,7 @@ async fn find_predecessor(
     let Some(path) = job.predecessor_path() else { return Ok(None) };
     let object = controller.api.get(&path).await?;
     Ok(object
-        .filter(|object| controller_of(object) == Some(&job.uid.0))
+        .filter(|object| object.controller_uid() == Some(&job.uid.0))
         .as_ref()
         .map(Predecessor::read))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use kube::core::WatchEvent;
+use muster_model::{MetaField, ObjectMeta};
 use muster_service::Backoff;
 use serde_json::Value;
 
@@ -100,7 +101,7 @@ async fn watch(
             }
             WatchEvent::Error(status) => return Err(kube::Error::Api(status).into()),
         };
-        if let Some(latest) = object["metadata"]["resourceVersion"].as_str() {
+        if let Some(latest) = object.meta(MetaField::ResourceVersion).as_str() {
             latest.clone_into(version);
         }
         apply(change(object));

@@ -213,7 +213,7 @@ fn prepare_step(
         files: contract.files(),
         fingerprint: cache::fingerprint(pipeline, task, component, container, &inputs, run_scope),
         uses_cache: task.caching_options.enable_cache
-            && !cache::mounts_remote_files(&settings.metadata["annotations"]),
+            && !cache::mounts_remote_files(&settings.metadata),
         parameters: contract.inputs.parameters.clone(),
         artifacts: inputs.artifacts,
         outputs: component.output_definitions.parameters.clone(),

@@ -2,6 +2,7 @@
 
 use muster_apimachinery::{Column, ResourceInfo, Verb};
 use muster_model::Namespace as Name;
+use muster_model::ObjectMeta;
 use muster_model::annotations::Scope;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -89,8 +90,8 @@ impl Definition for Namespace {
     }
 
     fn show(&self, namespace: &mut Value, view: &ObjectView<'_>) {
-        let name = namespace["metadata"]["name"].clone();
-        namespace["metadata"]["labels"]["kubernetes.io/metadata.name"] = name;
+        let name = namespace.name().to_owned();
+        namespace.set_label("kubernetes.io/metadata.name", name);
         namespace["spec"] = json!({"finalizers": ["kubernetes"]});
 
         // An unreadable status is shown as it is stored, so that clients report it.

@@ -1,6 +1,7 @@
 //! Node (`v1`): a machine that has an agent.
 
 use muster_apimachinery::{Column, ResourceInfo, Verb};
+use muster_model::StatusConditions;
 use serde_json::Value;
 
 use crate::resource::Definition;
@@ -43,9 +44,7 @@ impl Definition for Node {
 }
 
 fn status(node: &Value) -> String {
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    let is_ready =
-        conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+    let is_ready = StatusConditions::of(node).holds("Ready");
     let mut status = String::from(if is_ready { "Ready" } else { "NotReady" });
     if node["spec"]["unschedulable"] == true {
         status.push_str(",SchedulingDisabled");

@@ -12,7 +12,7 @@ mod tests;
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use muster_model::annotations::Scope;
-use muster_model::is_dns1035_label;
+use muster_model::{MetaField, ObjectMeta, StatusCondition, StatusConditions, is_dns1035_label};
 use serde_json::{Value, json};
 
 pub(crate) use fields::{ALGORITHM, OBJECTIVE};
@@ -25,6 +25,7 @@ use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Definition, InvalidName};
 use crate::schema::Object;
+use crate::status::status_cell;
 
 /// The group and the version of experiments, trials and suggestions.
 pub(crate) const INFO: ResourceInfo = ResourceInfo {
@@ -36,16 +37,13 @@ pub(crate) const INFO: ResourceInfo = ResourceInfo {
 };
 
 /// The column with the type of the last condition, which is the object's current state.
-pub(crate) const TYPE: Column =
-    Column::text("Type", |object, _| last_condition_field(object, "type"));
+pub(crate) const TYPE: Column = Column::text("Type", |object, _| {
+    StatusConditions::of(object).iter().next_back().map_or("", StatusCondition::kind).into()
+});
 /// The column with the status of the last condition.
-pub(crate) const STATUS: Column =
-    Column::text("Status", |object, _| last_condition_field(object, "status"));
-
-fn last_condition_field(object: &Value, field: &str) -> Value {
-    let last = object["status"]["conditions"].as_array().and_then(|conditions| conditions.last());
-    last.map_or_else(|| "".into(), |condition| condition[field].clone())
-}
+pub(crate) const STATUS: Column = Column::text("Status", |object, _| {
+    status_cell(StatusConditions::of(object).iter().next_back())
+});
 
 /// Maximum length of an experiment's name, from which trial names are derived.
 const MAX_NAME_LEN: usize = 40;
@@ -180,11 +178,13 @@ impl Definition for Experiment {
 
 /// Removes Katib's finalizers.
 pub(crate) fn remove_katib_finalizers(object: &mut Value) {
-    let Some(metadata) = object["metadata"].as_object_mut() else { return };
-    let Some(Value::Array(finalizers)) = metadata.get_mut("finalizers") else { return };
+    let Some(Value::Array(finalizers)) = object.metadata_mut().get_mut(MetaField::Finalizers.key())
+    else {
+        return;
+    };
     finalizers.retain(|finalizer| !FINALIZERS.iter().any(|known| finalizer == known));
     if finalizers.is_empty() {
-        metadata.shift_remove("finalizers");
+        object.remove_meta(MetaField::Finalizers);
     }
 }
 

@@ -2,7 +2,7 @@
 //! algorithms run in the coordinator; this object exists for clients that read it.
 
 use muster_apimachinery::{Column, ResourceInfo};
-use muster_model::Uid;
+use muster_model::{ObjectMeta, Uid};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -62,8 +62,8 @@ impl Definition for Suggestion {
 
     /// Derives the list of suggestions from the experiment's trials.
     fn show(&self, suggestion: &mut Value, view: &ObjectView<'_>) {
-        let owner = suggestion["metadata"]["ownerReferences"][0]["uid"].as_str();
-        let trials = owner.map(|owner| (view.owned_by)(&Uid(owner.to_owned()))).unwrap_or_default();
+        let owner = suggestion.owner().map(|owner| Uid(owner.uid.to_owned()));
+        let trials = owner.map(|owner| (view.owned_by)(&owner)).unwrap_or_default();
         let mut suggested = Vec::new();
         for trial in trials.iter().filter(|owned| owned.resource == TRIALS) {
             // Only objects that parsed are stored.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_model::{MetaField, ObjectMeta};
 use serde_json::{Map, Value};
 use thiserror::Error;
 
@@ -154,12 +155,12 @@ impl TemplateText<'_> {
         if let Some(container) = in_shell {
             split_commands(&mut job, &unrendered, container, &mut value_of);
         }
-        if !job["metadata"].is_object() {
-            job["metadata"] = Value::Object(Map::new());
+        if !job.metadata().is_object() {
+            *job.metadata_mut() = Value::Object(Map::new());
         }
 
-        job["metadata"]["name"] = trial.name.into();
-        job["metadata"]["namespace"] = trial.namespace.into();
+        job.set_meta(MetaField::Name, trial.name);
+        job.set_meta(MetaField::Namespace, trial.namespace);
         Ok(job)
     }
 }
@@ -237,16 +238,17 @@ fn resolve_metadata(
 ) -> Option<Option<String>> {
     let key = reference.strip_prefix("${trialSpec.")?.strip_suffix(PLACEHOLDER_CLOSE)?;
     let text = |value: &Value| value.as_str().map(str::to_owned);
-    let entry = |field: &str, map: &str| {
+    let entry = |field: &str, map: MetaField| {
         let key = key.strip_prefix(field)?.strip_prefix('[')?.strip_suffix(']')?;
-        Some(text(&template["metadata"][map][key]))
+        Some(text(&template.meta(map)[key]))
     };
     match key {
         "Name" => Some(Some(trial.name.to_owned())),
         "Namespace" => Some(Some(trial.namespace.to_owned())),
         "Kind" => Some(text(&template["kind"])),
         "APIVersion" => Some(text(&template["apiVersion"])),
-        _ => entry("Annotations", "annotations").or_else(|| entry("Labels", "labels")),
+        _ => entry("Annotations", MetaField::Annotations)
+            .or_else(|| entry("Labels", MetaField::Labels)),
     }
 }
 

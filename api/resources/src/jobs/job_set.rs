@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 
 use muster_model::{
     CleanPodPolicy, Condition, ConditionType, GangSpec, JobKey, Rendezvous, RestartPolicy,
-    RoleIndex, SuccessRule, Template, Variable, is_dns1035_label,
+    RoleIndex, SuccessRule, Template, Variable, condition_json, is_dns1035_label,
 };
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use self::labels::Labels;
 pub use self::labels::ReplicatedJob;
@@ -25,13 +25,12 @@ use crate::jobs::kind_info::KindInfo;
 use crate::jobs::replica::Replica;
 use crate::jobs::roles::{self, MAX_REPLICAS, Plan, ReplicaSpec};
 use crate::jobs::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
-use crate::jobs::status::{JobView, condition_status, insert_conditions};
+use crate::jobs::status::{JobView, insert_conditions};
 use crate::jobs::step_chain::{self, Origin};
 use crate::jobs::steps::{StepGang, Steps, Until, Workflow};
 use crate::jobs::trainjob::claims;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::parse::rfc3339::rfc3339;
 use crate::pods::{self, PodRules};
 use crate::schema::Object;
 
@@ -389,11 +388,5 @@ fn condition(condition: &Condition) -> Option<Value> {
         ConditionType::Failed => ("Failed", "FailedJobs"),
         ConditionType::Created | ConditionType::Running | ConditionType::Restarting => return None,
     };
-    Some(json!({
-        "type": kind,
-        "status": condition_status(condition),
-        "reason": reason,
-        "message": condition.message,
-        "lastTransitionTime": rfc3339(condition.transitioned),
-    }))
+    Some(condition_json(kind, condition.status, reason, &condition.message, condition.transitioned))
 }

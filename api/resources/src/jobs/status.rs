@@ -5,7 +5,10 @@
 mod tests;
 
 use muster_apimachinery::Column;
-use muster_model::{Condition, ConditionType, Conditions, JobKey, RoleName, Timestamp, Uid};
+use muster_model::{
+    Condition, ConditionStatus, ConditionType, Conditions, JobKey, RoleName, StatusCondition,
+    StatusConditions, Timestamp, Uid,
+};
 use serde_json::{Map, Value, json};
 
 use crate::jobs::kind_info::KindInfo;
@@ -14,9 +17,8 @@ use crate::parse::rfc3339::rfc3339;
 
 /// The column with the type of the last condition that holds.
 pub(crate) const STATE: Column = Column::text("State", |job, _| {
-    let conditions = job["status"]["conditions"].as_array().into_iter().flatten();
-    let last = conditions.rev().find(|condition| condition["status"] == "True");
-    last.map_or_else(|| "".into(), |condition| condition["type"].clone())
+    let last = StatusConditions::of(job).iter().rfind(|condition| condition.holds());
+    last.map_or("", StatusCondition::kind).into()
 });
 
 /// The inputs for rendering a job.
@@ -84,7 +86,7 @@ pub(crate) fn training(
     insert_conditions(&mut status, job, |condition| {
         Some(json!({
             "type": condition.kind.as_str(),
-            "status": condition_status(condition),
+            "status": ConditionStatus::from(condition.status),
             "reason": condition.reason,
             "message": condition.message,
             "lastUpdateTime": rfc3339(condition.updated),
@@ -115,11 +117,6 @@ pub(crate) fn insert_conditions(
     if !conditions.is_empty() {
         status.insert("conditions".into(), conditions.into());
     }
-}
-
-/// The `status` of a condition.
-pub(crate) fn condition_status(condition: &Condition) -> &'static str {
-    if condition.status { "True" } else { "False" }
 }
 
 /// Inserts the times that are set.

@@ -11,7 +11,7 @@
 mod tests;
 
 use muster_model::annotations::{FOLDER, LAUNCHER, RESUME, TORCHRUN_ENV};
-use muster_model::{FieldError, FieldPath, Problem};
+use muster_model::{FieldError, FieldPath, ObjectMeta, Problem, StatusConditions};
 use serde_json::Value;
 
 use crate::jobs::kind::Kind;
@@ -57,7 +57,7 @@ pub(crate) fn resumes(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
     let path = ["metadata", "annotations", RESUME];
     value_at(new, &path).is_some_and(|value| Some(value) != value_at(stored, &path))
         && kind.suspend_path().is_some()
-        && stored["metadata"]["ownerReferences"][0].is_null()
+        && stored.owner().is_none()
 }
 
 /// Whether an update may change the whole spec, because it resumes a job that has ended or is
@@ -68,12 +68,8 @@ pub(crate) fn replaces_spec(stored: &Value, status: &Value, new: &Value, kind: &
 
 /// Whether a job with this status has succeeded or failed.
 fn has_ended(status: &Value) -> bool {
-    status["conditions"].as_array().into_iter().flatten().any(|condition| {
-        matches!(
-            condition["type"].as_str(),
-            Some("Succeeded" | "Complete" | "Completed" | "Failed")
-        ) && condition["status"] == "True"
-    })
+    let conditions = StatusConditions::of_status(status);
+    ["Succeeded", "Complete", "Completed", "Failed"].iter().any(|kind| conditions.holds(kind))
 }
 
 /// Returns an error for each immutable field that differs from the stored job.

@@ -2,6 +2,7 @@
 //! leader must not end running kernels.
 
 use muster_model::annotations::{ENVIRONMENT, NO_DEPS, PACKAGES};
+use muster_model::{MetaField, ObjectMeta};
 use serde_json::{Value, json};
 
 use super::NotebookPod;
@@ -50,7 +51,7 @@ impl NotebookPod {
 /// Adds the packages around Muster's own server, and describes the environment to `muster run`.
 fn extend_environment(template: &mut Value) {
     let image = text(&template["spec"]["containers"][0]["image"]).to_owned();
-    let annotations = &mut template["metadata"]["annotations"];
+    let annotations = template.meta_mut(MetaField::Annotations);
     add_packages(annotations, &base_packages(&image));
     add_packages(annotations, &SERVER_EXTRAS);
     if is_full_image(&image) {

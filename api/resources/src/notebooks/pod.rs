@@ -5,7 +5,8 @@ use muster_model::routes::notebook::{
     self as route, GATEWAY_PORT, GATEWAY_VARIABLE, GRPC_API_PORT, HTTP_API_PORT,
 };
 use muster_model::service::{Endpoint, Upstream};
-use serde_json::{Map, Value, json};
+use muster_model::{MetaField, ObjectMeta};
+use serde_json::{Value, json};
 
 use super::{REWRITE_URI, STOPPED_ANNOTATION};
 use crate::parse::cursor::items;
@@ -44,11 +45,10 @@ pub struct NotebookPod {
 impl NotebookPod {
     /// Renders the pod of an admitted notebook.
     pub fn of(notebook: &Value) -> Self {
-        let metadata = &notebook["metadata"];
-        let namespace = text(&metadata["namespace"]);
-        let name = text(&metadata["name"]);
+        let namespace = notebook.namespace().unwrap_or_default();
+        let name = notebook.name();
         let prefix = route::path(namespace, name);
-        let mut template = json!({"metadata": pod_metadata(metadata), "spec": notebook["spec"]["template"]["spec"]});
+        let mut template = json!({"metadata": pod_metadata(notebook), "spec": notebook["spec"]["template"]["spec"]});
         let is_built_in = use_built_in_server(&mut template);
         let implicit_claim = mount_home(&mut template, name);
         let has_api = template["spec"]["automountServiceAccountToken"] != false;
@@ -69,7 +69,7 @@ impl NotebookPod {
         let port =
             container["ports"][0]["containerPort"].as_u64().and_then(|port| port.try_into().ok());
         let port = port.unwrap_or(DEFAULT_PORT);
-        let path = match text(&metadata["annotations"][REWRITE_URI]) {
+        let path = match notebook.annotation(REWRITE_URI).unwrap_or_default() {
             "" if is_built_in => format!("{prefix}/api"),
             "" => format!("{prefix}/"),
             rewritten => rewritten.to_owned(),
@@ -105,12 +105,11 @@ pub(super) fn set_default_variable(container: &mut Value, name: &str, value: &st
     }
 }
 
-fn pod_metadata(metadata: &Value) -> Value {
-    let entries = |field: &str| metadata[field].as_object().cloned().unwrap_or_default();
-    let mut labels: Map<_, _> = entries("labels");
-    let mut annotations: Map<_, _> = entries("annotations");
+fn pod_metadata(notebook: &Value) -> Value {
+    let mut labels = notebook.labels().clone();
+    let mut annotations = notebook.annotations().clone();
     for label in ["statefulset", "notebook-name"] {
-        labels.insert(label.into(), metadata["name"].clone());
+        labels.insert(label.into(), notebook.name().into());
     }
     annotations.retain(|key, _| {
         !key.contains("kubectl")
@@ -145,9 +144,8 @@ fn is_known_image(image: &str) -> bool {
 /// Sets the command and the packages of Muster's own server where it applies, and returns whether
 /// it does.
 fn use_built_in_server(template: &mut Value) -> bool {
-    let wants_image = text(&template["metadata"]["annotations"][RUNTIME])
-        .trim()
-        .eq_ignore_ascii_case("container");
+    let runtime = template.annotation(RUNTIME).unwrap_or_default();
+    let wants_image = runtime.trim().eq_ignore_ascii_case("container");
     let container = &mut template["spec"]["containers"][0];
     let image = text(&container["image"]).to_owned();
     if container["command"][0].is_null() && is_known_image(&image) && !wants_image {
@@ -158,7 +156,7 @@ fn use_built_in_server(template: &mut Value) -> bool {
     }
 
     set_default_variable(container, "HOME", HOME_DIR);
-    let annotations = &mut template["metadata"]["annotations"];
+    let annotations = template.meta_mut(MetaField::Annotations);
     if annotations[RUNTIME].is_null() && is_known_image(&image) {
         annotations[RUNTIME] = "process".into();
     }
@@ -233,7 +231,7 @@ pub fn connect_clients(template: &mut Value, namespace: &str) {
         "contexts": [{"name": "muster", "context": {"cluster": "muster", "user": "notebook", "namespace": namespace}}],
         "current-context": "muster",
     });
-    template["metadata"]["annotations"][KUBECONFIG_ANNOTATION] = kubeconfig.to_string().into();
+    template.set_annotation(KUBECONFIG_ANNOTATION, kubeconfig.to_string());
 
     let spec = &mut template["spec"];
     // `muster` insists on a private token file, although the coordinator knows the notebook by its

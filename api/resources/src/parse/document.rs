@@ -20,6 +20,7 @@ mod yaml;
 use std::borrow::Cow;
 use std::fmt;
 
+use muster_model::{MetaField, ObjectMeta};
 use serde_json::Value;
 use thiserror::Error;
 
@@ -69,8 +70,7 @@ impl Document {
             text.push_str(&format!(", item {item}"));
         }
         let kind = self.value.get("kind").and_then(Value::as_str);
-        let metadata = self.value.get("metadata");
-        let name = ["name", "generateName"].iter().find_map(|key| metadata?.get(key)?.as_str());
+        let name = self.value.given_name().or(self.value.meta(MetaField::GenerateName).as_str());
         for (separator, word) in [(", ", kind), (" ", name)] {
             if let Some(word) = word {
                 text.push_str(separator);

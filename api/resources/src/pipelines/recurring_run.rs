@@ -2,6 +2,7 @@
 
 use muster_apimachinery::{Column, ResourceInfo, parse_time, rfc3339};
 use muster_model::annotations::Scope;
+use muster_model::{MetaField, ObjectMeta};
 use muster_pipelines::Schedule;
 use serde_json::Value;
 
@@ -132,7 +133,7 @@ fn next_run(recurring: &Value, now: u64) -> Value {
         };
         let last = time(&recurring["status"]["lastScheduled"])
             .or_else(|| time(&spec["startTime"]))
-            .or_else(|| time(&recurring["metadata"]["creationTimestamp"]))?;
+            .or_else(|| time(recurring.meta(MetaField::CreationTimestamp)))?;
         let next = schedule.next(schedule.latest(last, i64::try_from(now).ok()?))?;
         let is_in_time = time(&spec["endTime"]).is_none_or(|end| next <= end);
         if is_in_time { u64::try_from(next).ok() } else { None }

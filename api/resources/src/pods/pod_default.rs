@@ -2,7 +2,7 @@
 //! selects.
 
 use muster_apimachinery::{Column, ResourceInfo, selects};
-use muster_model::FieldPath;
+use muster_model::{FieldPath, MetaField, ObjectMeta};
 use serde_json::{Value, json};
 
 use crate::parse::cursor::{JsonCursor, items};
@@ -131,13 +131,13 @@ pub(crate) fn apply_to_pod(
     defaults: &[Value],
     findings: &mut Findings,
 ) {
-    if pod["metadata"]["annotations"][EXCLUDE_ANNOTATION] == "true" {
+    if pod.annotation(EXCLUDE_ANNOTATION) == Some("true") {
         return;
     }
-    let labels = pod["metadata"]["labels"].clone();
+    let labels = pod.meta(MetaField::Labels).clone();
     for default in defaults.iter().filter(|default| selects(&default["spec"]["selector"], &labels))
     {
-        let name = default["metadata"]["name"].as_str().unwrap_or_default();
+        let name = default.name();
         let mut additions = without_tokens(&default["spec"]);
         additions["annotations"][format!("{APPLIED_ANNOTATION_PREFIX}{name}")] = "applied".into();
         for conflict in merge(pod, &additions) {
@@ -170,9 +170,10 @@ fn without_tokens(spec: &Value) -> Value {
 /// Adds the contents of a PodDefault's spec to a pod, and describes the conflicts.
 fn merge(pod: &mut Value, additions: &Value) -> Vec<String> {
     let mut conflicts = Vec::new();
-    for map in ["labels", "annotations"] {
+    for field in [MetaField::Labels, MetaField::Annotations] {
+        let map = field.key();
         for (key, value) in additions[map].as_object().into_iter().flatten() {
-            match &mut pod["metadata"][map][key] {
+            match &mut pod.meta_mut(field)[key] {
                 own @ Value::Null => *own = value.clone(),
                 own if *own != *value => conflicts.push(format!("{key:?} in {map}")),
                 _ => {}

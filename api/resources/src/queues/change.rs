@@ -6,7 +6,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use muster_model::queues::{FlavorName, FlavorQuotas, Quota, ResourceGroup};
-use muster_model::{GpuVendor, ResourceName};
+use muster_model::{GpuVendor, ObjectMeta, ResourceName};
 use serde_json::{Value, json};
 
 use super::{Team, cluster_queue};
@@ -121,7 +121,7 @@ impl QueueChange {
         for (key, value) in &self.annotations {
             match value {
                 Setting::Keep => {}
-                Setting::Set(text) => queue["metadata"]["annotations"][*key] = text.as_str().into(),
+                Setting::Set(text) => queue.set_annotation(key, text.as_str()),
                 Setting::Unset => drop(remove_field(queue, "/metadata/annotations", key)),
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::ResourceName;
+use muster_model::{ConditionStatus, MetaField, ObjectMeta, ResourceName, StatusConditions};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -52,7 +52,7 @@ impl QueueRow {
         let mut namespaces: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for local in local_queues {
             let queue = local["spec"]["clusterQueue"].as_str().unwrap_or_default();
-            namespaces.entry(queue).or_default().extend(local["metadata"]["namespace"].as_str());
+            namespaces.entry(queue).or_default().extend(local.namespace());
         }
         let row = |queue: &Value| {
             let row = Self::of(queue);
@@ -84,8 +84,9 @@ impl QueueRow {
             }
         }
 
-        let active = &status["conditions"][0];
-        let name = queue["spec"].get("clusterQueue").unwrap_or(&queue["metadata"]["name"]);
+        let active = StatusConditions::of(queue).iter().next();
+        let inactive = active.filter(|active| active.status() == Some(ConditionStatus::False));
+        let name = queue["spec"].get("clusterQueue").unwrap_or(queue.meta(MetaField::Name));
         Self {
             name: text(name),
             cohort: member.parent.map(|cohort| cohort.0),
@@ -97,7 +98,7 @@ impl QueueRow {
             waiting_indexes: status["pendingIndexes"].as_u64().unwrap_or(0),
             resources,
             namespaces: Vec::new(),
-            problem: (active["status"] == "False").then(|| text(&active["message"])),
+            problem: inactive.map(|condition| condition.message().to_owned()),
         }
     }
 }

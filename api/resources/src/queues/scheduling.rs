@@ -12,7 +12,10 @@ mod tests;
 use std::collections::BTreeMap;
 
 use muster_model::annotations::{AFTER, PREEMPTIBLE, canonical};
-use muster_model::{Dependency, GangSpec, Millis, RoleSpec, SchedulingPolicy, TopologyRequest};
+use muster_model::{
+    Dependency, GangSpec, MetaField, Millis, ObjectMeta, RoleSpec, SchedulingPolicy,
+    TopologyRequest,
+};
 use serde_json::Value;
 
 pub(crate) use self::keys::check;
@@ -177,23 +180,27 @@ fn add_role_topologies(
 
 /// Whether two versions of a job differ in a label or an annotation that concerns the scheduler.
 pub(crate) fn metadata_differs(old: &Value, new: &Value) -> bool {
-    ["labels", "annotations"].into_iter().any(|map| entries(old, map) != entries(new, map))
+    [MetaField::Labels, MetaField::Annotations]
+        .into_iter()
+        .any(|map| entries(old, map) != entries(new, map))
 }
 
-fn entries<'m>(manifest: &'m Value, map: &str) -> BTreeMap<&'m String, &'m Value> {
-    let entries = manifest["metadata"][map].as_object().into_iter().flatten();
+fn entries(manifest: &Value, map: MetaField) -> BTreeMap<&String, &Value> {
+    let entries = manifest.meta(map).as_object().into_iter().flatten();
     entries.filter(|(key, _)| keys::concerns_scheduler(key)).collect()
 }
 
 /// Gives a job the queue, priority and preemptibility of the experiment or pipeline run that
 /// creates it, unless the job or one of its pod templates has its own.
 pub fn inherit_scheduling(owner: &Value, job: &mut Value) {
-    for (map, key) in
-        [("labels", QUEUE_LABEL), ("labels", PRIORITY_CLASS_LABEL), ("annotations", PREEMPTIBLE)]
-    {
-        let value = &owner["metadata"][map][key];
+    for (map, key) in [
+        (MetaField::Labels, QUEUE_LABEL),
+        (MetaField::Labels, PRIORITY_CLASS_LABEL),
+        (MetaField::Annotations, PREEMPTIBLE),
+    ] {
+        let value = &owner.meta(map)[key];
         if value.is_string() && find_field(&JsonCursor::root(job), key).is_none() {
-            job["metadata"][map][key] = value.clone();
+            job.meta_mut(map)[key] = value.clone();
         }
     }
 }

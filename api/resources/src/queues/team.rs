@@ -1,5 +1,6 @@
 //! The objects that give a team a queue. A [`super::QueueChange`] adds the quotas and policies.
 
+use muster_model::ObjectMeta;
 use muster_model::queues::DEFAULT_QUEUE;
 use serde_json::{Value, json};
 
@@ -20,8 +21,7 @@ impl Team<'_> {
 
     /// The name of the Profile that an object belongs to.
     pub fn owning(object: &Value) -> Option<&str> {
-        let mut owners = object["metadata"]["ownerReferences"].as_array()?.iter();
-        owners.find(|owner| owner["kind"] == "Profile")?["name"].as_str()
+        Some(object.owners().find(|owner| owner.kind == "Profile")?.name)
     }
 
     /// The ResourceFlavor that all teams share.

@@ -1,12 +1,14 @@
 //! Workload (`kueue.x-k8s.io`): a read-only view of a job's place in its queue.
 
 use muster_apimachinery::{Column, ResourceInfo, Verb};
+use muster_model::StatusConditions;
 use serde_json::Value;
 
 use super::Version;
 use crate::resource::Definition;
 use crate::schema::{Field, Type, used};
 use crate::source::Source;
+use crate::status::status_cell;
 
 pub(crate) struct Workload;
 
@@ -46,7 +48,5 @@ impl Definition for Workload {
 }
 
 fn condition(workload: &Value, name: &str) -> Value {
-    let mut conditions = workload["status"]["conditions"].as_array().into_iter().flatten();
-    let found = conditions.find(|condition| condition["type"] == name);
-    found.map_or_else(|| "".into(), |condition| condition["status"].clone())
+    status_cell(StatusConditions::of(workload).find(name))
 }

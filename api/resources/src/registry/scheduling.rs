@@ -2,7 +2,7 @@
 
 use muster_model::annotations::{KEEP_SUSPENDED, of_manifest};
 use muster_model::queues::SchedulerConfig;
-use muster_model::{Dependency, ObjectKey};
+use muster_model::{Dependency, ObjectKey, ObjectMeta};
 use serde_json::Value;
 
 use crate::parse::cursor::JsonCursor;
@@ -15,11 +15,10 @@ pub fn config_of(manifests: &[Value]) -> SchedulerConfig {
     let mut config = SchedulerConfig::default();
     for manifest in manifests {
         let Ok(resource) = Resource::of_manifest(manifest) else { continue };
-        let text = |field: &str| manifest["metadata"][field].as_str();
         let key = ObjectKey {
             resource: resource.info().qualified(),
-            namespace: text("namespace").unwrap_or("default").to_owned(),
-            name: text("name").unwrap_or_default().to_owned(),
+            namespace: manifest.namespace().unwrap_or("default").to_owned(),
+            name: manifest.name().to_owned(),
         };
         queues::apply(&mut config, &key, Some(manifest));
     }

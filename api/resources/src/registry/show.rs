@@ -1,5 +1,6 @@
 //! Renders jobs and other objects with the definitions of their resources.
 
+use muster_model::{MetaField, ObjectMeta};
 use serde_json::{Map, Value, json};
 
 use crate::jobs::status::JobView;
@@ -21,15 +22,15 @@ pub fn show(job: &JobView<'_>) -> Value {
 }
 
 fn metadata(job: &JobView<'_>) -> Map<String, Value> {
-    let stored = job.manifest.get("metadata").and_then(Value::as_object);
+    let stored = job.manifest.metadata().as_object();
     let mut metadata = stored.cloned().unwrap_or_default();
-    let mut set = |key: &str, value: Value| metadata.insert(key.to_owned(), value);
-    set("uid", job.uid.0.as_str().into());
-    set("resourceVersion", job.resource_version.to_string().into());
-    set("generation", job.spec_generation.into());
-    set("creationTimestamp", rfc3339(job.created).into());
+    let mut set = |field: MetaField, value: Value| metadata.insert(field.key().to_owned(), value);
+    set(MetaField::Uid, job.uid.0.as_str().into());
+    set(MetaField::ResourceVersion, job.resource_version.to_string().into());
+    set(MetaField::Generation, job.spec_generation.into());
+    set(MetaField::CreationTimestamp, rfc3339(job.created).into());
     if let Some(at) = job.deleting {
-        set("deletionTimestamp", rfc3339(at).into());
+        set(MetaField::DeletionTimestamp, rfc3339(at).into());
     }
     metadata
 }
@@ -38,15 +39,14 @@ impl ObjectView<'_> {
     /// Renders the object for clients.
     pub fn show(&self, resource: Resource) -> Value {
         let mut object = self.manifest.clone();
-        let metadata = &mut object["metadata"];
-        metadata["uid"] = self.uid.0.as_str().into();
-        metadata["creationTimestamp"] = rfc3339(self.created).into();
+        object.set_meta(MetaField::Uid, self.uid.0.as_str());
+        object.set_meta(MetaField::CreationTimestamp, rfc3339(self.created));
         if let Some(since) = self.deleting {
-            metadata["deletionTimestamp"] = rfc3339(since).into();
-            metadata["deletionGracePeriodSeconds"] = 0.into();
+            object.set_meta(MetaField::DeletionTimestamp, rfc3339(since));
+            object.set_meta(MetaField::DeletionGracePeriodSeconds, 0);
         }
         if !resource.info().group.is_empty() {
-            metadata["generation"] = self.generation.into();
+            object.set_meta(MetaField::Generation, self.generation);
         }
         if let Some(status) = &self.status {
             object["status"] = status.clone();

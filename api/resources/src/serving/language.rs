@@ -1,7 +1,7 @@
 //! Validates the arguments of the built-in server for models of transformers.
 
-use muster_model::ResourceName;
 use muster_model::annotations::GPU_FRACTION;
+use muster_model::{ObjectMeta, ResourceName};
 use serde_json::Value;
 
 use super::container::option;
@@ -89,8 +89,7 @@ fn has_gpu(pod: &Value) -> bool {
     let is_gpu = |(name, amount): (&String, &Value)| {
         ResourceName(name.clone()).is_nvidia_device() && *amount != 0 && *amount != "0"
     };
-    limits.is_some_and(|limits| limits.iter().any(is_gpu))
-        || pod["metadata"]["annotations"][GPU_FRACTION].is_string()
+    limits.is_some_and(|limits| limits.iter().any(is_gpu)) || pod.annotation(GPU_FRACTION).is_some()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use muster_model::ObjectMeta;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
@@ -96,7 +97,7 @@ struct Runtime<'r>(&'r Value);
 
 impl<'r> Runtime<'r> {
     fn name(self) -> &'r str {
-        self.0["metadata"]["name"].as_str().unwrap_or_default()
+        self.0.name()
     }
 
     fn is_namespaced(self) -> bool {

@@ -2,14 +2,12 @@
 
 use muster_apimachinery::{Column, ResourceInfo};
 use muster_model::annotations::Scope;
-use muster_model::{NameError, is_dns1035_label};
+use muster_model::{NameError, ObjectMeta, StatusCondition, StatusConditions, is_dns1035_label};
 use serde_json::Value;
 
 use super::annotations::{DEPLOYMENT_MODE, LAST_APPLIED};
 use super::spec::{FRAMEWORKS, Service, to_model_form};
-use super::{
-    INFO, READY, ROLLOUTS_FIELD, SERVER_CONTAINER, URL, ready_condition, schema, validation,
-};
+use super::{INFO, READY, ROLLOUTS_FIELD, SERVER_CONTAINER, URL, schema, validation};
 use crate::admission::{AdmitContext, AdmitJob};
 use crate::object::ObjectView;
 use crate::parse::cursor::{JsonCursor, items};
@@ -49,8 +47,11 @@ impl Definition for InferenceService {
                 Column::AGE,
                 Column::text("Replicas", |service, _| replicas(service)).wide(),
                 Column::at("Model", "/status/modelStatus/states/targetModelState").wide(),
-                Column::text("Reason", |service, _| text(&ready_condition(service)["reason"]))
-                    .wide(),
+                Column::text("Reason", |service, _| {
+                    let ready = StatusConditions::of(service).find("Ready");
+                    ready.map_or("", StatusCondition::reason).into()
+                })
+                .wide(),
             ]
         }
     }
@@ -93,8 +94,7 @@ impl Definition for InferenceService {
         let predictor = &new["spec"]["predictor"];
         // A container with another name may be a sidecar, unless kubectl has applied it without a
         // model.
-        let [old_text, new_text] =
-            [stored, new].map(|it| it["metadata"]["annotations"][LAST_APPLIED].as_str());
+        let [old_text, new_text] = [stored, new].map(|it| it.annotation(LAST_APPLIED));
         let changed_text = if new_text == old_text { None } else { new_text };
         let applied = changed_text.map(serde_json::from_str::<Value>);
         let is_custom = applied.and_then(Result::ok).is_some_and(|applied| {

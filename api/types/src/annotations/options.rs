@@ -10,6 +10,7 @@ use super::{InvalidAnnotation, STEP_INPUTS};
 use crate::array_indexes::ArrayIndexes;
 use crate::early_signal::EarlySignal;
 use crate::lighthouse::{LighthouseSettings, LighthouseSpec};
+use crate::metadata::ObjectMeta;
 use crate::origin::JobOrigin;
 use crate::restart::{RestartArguments, UnfinishedQuote};
 use crate::time::Millis;
@@ -333,7 +334,7 @@ impl<'a> JobOptions<'a> {
             .map(|text| if text == "send" { Folder::ToSend } else { Folder::Sent(text) });
         // A relative directory only gets a warning.
         let submit_dir =
-            usable(manifest, keys::SUBMIT_DIR).or_else(|| written(manifest, keys::SUBMIT_DIR));
+            usable(manifest, keys::SUBMIT_DIR).or_else(|| manifest.annotation(keys::SUBMIT_DIR));
         let workspace = usable(manifest, keys::WORKSPACE).and_then(|text| text.parse().ok());
         Self { folder, submit_dir, run: usable(manifest, keys::RUN), workspace }
     }
@@ -383,12 +384,8 @@ fn registered(key: &str) -> &'static Key {
     Key::find(key).expect("each constant is defined together with its entry")
 }
 
-fn written<'a>(manifest: &'a Value, key: &str) -> Option<&'a str> {
-    manifest["metadata"]["annotations"][key].as_str()
-}
-
 /// The canonical value of an annotation; `None` if it is absent or unusable. Manifests are stored
 /// as they were written.
 fn usable<'a>(manifest: &'a Value, key: &str) -> Option<&'a str> {
-    registered(key).value_type.canonical(written(manifest, key)?).ok()
+    registered(key).value_type.canonical(manifest.annotation(key)?).ok()
 }

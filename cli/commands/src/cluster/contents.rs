@@ -3,6 +3,7 @@
 use muster_client::{Client, api};
 use muster_disk::human_size;
 use muster_kinds::models::{Catalog, ModelSpec};
+use muster_model::ObjectMeta;
 use muster_model::data::DataKind;
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
@@ -52,7 +53,7 @@ impl Contents {
         for catalog in [Catalog::DataSets, Catalog::Models] {
             let listed = objects::list(client, catalog.resource(), namespace).await?;
             for object in objects::parse_all(&listed)? {
-                let name = object["metadata"]["name"].as_str().unwrap_or_default();
+                let name = object.name();
                 let spec = ModelSpec::deserialize(&object["spec"]).map_err(crate::json::invalid)?;
                 versions.extend(spec.versions.iter().map(|version| Version {
                     uri: format!("{}://{name}@{}", catalog.command(), version.number),

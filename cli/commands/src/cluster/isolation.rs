@@ -3,7 +3,7 @@
 
 use muster_client::Client;
 use muster_launch::nodes::LabelledNode;
-use muster_model::ISOLATION_LABEL;
+use muster_model::{ISOLATION_LABEL, ObjectMeta};
 use serde_json::Value;
 
 use super::folder::first_names;
@@ -63,10 +63,9 @@ pub(crate) async fn exposure(
         return Ok(None);
     }
     let nodes = parse_all(&objects::list(client, "nodes", "").await?)?;
-    let isolates = |node: &Value| node["metadata"]["labels"][ISOLATION_LABEL] == "true";
+    let isolates = |node: &Value| node.label(ISOLATION_LABEL) == Some("true");
     let open = nodes.iter().filter(|node| !isolates(node) && node["spec"]["unschedulable"] != true);
-    let names: Vec<String> =
-        open.filter_map(|node| Some(node["metadata"]["name"].as_str()?.to_owned())).collect();
+    let names: Vec<String> = open.map(|node| node.name().to_owned()).collect();
     if names.is_empty() {
         return Ok(None);
     }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use muster_client::{Client, Error, api};
 use muster_launch::nodes::{LabelledNode, Node};
-use muster_model::{GpuVendor, NodeFaultKind, Quantity};
+use muster_model::{
+    GpuVendor, MetaField, NodeFaultKind, ObjectMeta, Quantity, StatusCondition, StatusConditions,
+};
 use serde_json::Value;
 
 use super::objects::parse_all;
@@ -149,10 +151,7 @@ pub(crate) async fn gpu_models(client: &Client) -> Result<Option<GpuModels>, Fai
 /// Returns the names of all nodes.
 pub(crate) async fn names(client: &Client) -> Result<Vec<String>, Failure> {
     let nodes = parse_all(&list(client).await?)?;
-    Ok(nodes
-        .iter()
-        .filter_map(|node| Some(node["metadata"]["name"].as_str()?.to_owned()))
-        .collect())
+    Ok(nodes.iter().map(|node| node.name().to_owned()).collect())
 }
 
 /// Returns the name and the agent's version of each ready node, or none if the user may not list
@@ -166,11 +165,10 @@ pub(crate) async fn versions(client: &Client) -> Result<Vec<(String, String)>, F
     let mut versions = Vec::new();
     for node in parse_all(&objects)? {
         let version = node["status"]["nodeInfo"]["kubeletVersion"].as_str();
-        if node["status"]["conditions"][0]["status"] == "True"
-            && let Some(name) = node["metadata"]["name"].as_str()
+        if StatusConditions::of(&node).holds("Ready")
             && let Some(version) = version.and_then(|text| text.strip_prefix("muster-"))
         {
-            versions.push((name.to_owned(), version.to_owned()));
+            versions.push((node.name().to_owned(), version.to_owned()));
         }
     }
     Ok(versions)
@@ -183,12 +181,11 @@ pub(crate) struct FaultCondition {
 }
 
 pub(crate) fn faults_of(node: &Value) -> Vec<FaultCondition> {
-    let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    let fault = |condition: &Value| {
-        let kind = NodeFaultKind::of_condition(condition["type"].as_str()?)?;
-        Some(FaultCondition { kind, message: condition["message"].as_str()?.to_owned() })
+    let fault = |condition: StatusCondition<'_>| {
+        let kind = NodeFaultKind::of_condition(condition.kind())?;
+        Some(FaultCondition { kind, message: condition.message().to_owned() })
     };
-    conditions.filter_map(fault).collect()
+    StatusConditions::of(node).iter().filter_map(fault).collect()
 }
 
 /// Waits for a node that is ready.
@@ -213,23 +210,21 @@ fn schedulable(objects: &[api::Object]) -> Result<Vec<LabelledNode>, Failure> {
     let mut nodes: Vec<LabelledNode> = parse_all(objects)?
         .iter()
         .filter(|node| {
-            node["status"]["conditions"][0]["status"] == "True"
-                && node["spec"]["unschedulable"] != true
+            StatusConditions::of(node).holds("Ready") && node["spec"]["unschedulable"] != true
         })
         .map(|node| {
             let amount = |name: &str| {
                 let text = node["status"]["capacity"][name].as_str().unwrap_or_default();
                 text.parse::<Quantity>().ok().and_then(Quantity::millis).unwrap_or(0) / 1000
             };
-            let labels = serde_json::from_value(node["metadata"]["labels"].clone());
+            let labels = serde_json::from_value(node.meta(MetaField::Labels).clone());
             // An agent that reports no model only counts the `amd.com/gpu` of its `--capacity`.
-            let has_amd_cards =
-                node["metadata"]["labels"][GpuVendor::Amd.model_label()].is_string();
+            let has_amd_cards = node.label(GpuVendor::Amd.model_label()).is_some();
             let gpus_of = |vendor: GpuVendor| amount(&vendor.resource().0);
             let is_amd = has_amd_cards && gpus_of(GpuVendor::Nvidia) == 0;
             let gpu_vendor = if is_amd { GpuVendor::Amd } else { GpuVendor::Nvidia };
             let size = Node { gpus: gpus_of(gpu_vendor), cores: amount("cpu") };
-            let name = node["metadata"]["name"].as_str().unwrap_or_default();
+            let name = node.name();
             let faults = faults_of(node).into_iter().filter(|fault| fault.kind.affects_gpus());
             let faults: Vec<String> = faults.map(|fault| fault.message).collect();
             let gpu_fault =
@@ -258,8 +253,8 @@ mod tests {
     #[test]
     fn amd_gpus_that_an_agent_only_counts_are_left_out() {
         let gpus = |labels: Value| {
-            let status =
-                json!({"conditions": [{"status": "True"}], "capacity": {"amd.com/gpu": "2"}});
+            let ready = json!({"type": "Ready", "status": "True"});
+            let status = json!({"conditions": [ready], "capacity": {"amd.com/gpu": "2"}});
             let json = json!({"metadata": {"labels": labels}, "status": status}).to_string();
             let object = api::Object { json: json.into(), ..api::Object::default() };
             let Ok(nodes) = schedulable(&[object]) else { panic!("the node is valid") };

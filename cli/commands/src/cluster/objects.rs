@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use muster_client::{Client, api};
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, MetaField, ObjectMeta};
 use serde_json::Value;
 
 use super::submit::{ApplyOptions, refused, show_warnings, submit};
@@ -121,13 +121,12 @@ pub(crate) async fn annotate(
 ) -> Result<(), Failure> {
     let change = async || {
         let mut manifest = parse(&client.get(object.clone()).await?)?;
-        let annotations = &mut manifest["metadata"]["annotations"];
-        let mut changed = annotations.as_object().cloned().unwrap_or_default();
+        let mut changed = manifest.annotations().clone();
         match value {
             Some(value) => changed.insert(key.into(), value.into()),
             None => changed.shift_remove(key),
         };
-        *annotations = changed.into();
+        manifest.set_meta(MetaField::Annotations, changed);
         Ok::<_, Failure>(vec![manifest])
     };
     let options = ApplyOptions { replace: true, ..ApplyOptions::default() };

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use muster_client::Client;
-use muster_model::ISOLATION_LABEL;
 use muster_model::annotations::RUN_AS;
+use muster_model::{ISOLATION_LABEL, ObjectMeta};
 use nix::unistd::User;
 use serde_json::{Value, json};
 
@@ -137,7 +137,7 @@ async fn allow(client: &Client, name: &str, run_as: &str, format: Format) -> Res
     // The permission must not wait for whoever later takes a mistyped name.
     let change = async || {
         let mut namespace = parse(&client.get(request("namespaces", name)).await?)?;
-        namespace["metadata"]["annotations"][RUN_AS] = run_as.into();
+        namespace.set_annotation(RUN_AS, run_as);
         Ok::<_, Failure>(vec![namespace])
     };
     objects::update(client, &format!("namespace {name}"), change).await?;
@@ -200,7 +200,7 @@ fn changed_policy(spec: &Value, names: &[String], is_required: bool) -> Result<V
 
 async fn name_nodes_without_isolation(client: &Client, consequence: &str) -> Result<(), Failure> {
     let nodes = objects::parse_all(&objects::list(client, "nodes", "").await?)?;
-    let others = nodes.iter().filter(|node| node["metadata"]["labels"][ISOLATION_LABEL] != "true");
+    let others = nodes.iter().filter(|node| node.label(ISOLATION_LABEL) != Some("true"));
     let count = others.count();
     if count > 0 {
         print_message(format!(

@@ -21,7 +21,7 @@ use clap::Args;
 use muster_client::{Client, JobPhases as _, api};
 use muster_folders::outputs::{StagingDirectory, with_path};
 use muster_kinds::Resource;
-use muster_model::{ReplicaPath, RunNumber, StorageUri, has_scheme};
+use muster_model::{ObjectMeta, ReplicaPath, RunNumber, StorageUri, has_scheme};
 use serde_json::json;
 
 use self::addresses::Source;
@@ -128,7 +128,7 @@ async fn is_pod_of_notebook(
         return Ok(false);
     }
     let pod = parse(&client.get(get_request(&job.kind, &global.namespace, &job.name)).await?)?;
-    Ok(pod["metadata"]["ownerReferences"][0]["kind"] == "Notebook")
+    Ok(pod.owner().is_some_and(|owner| owner.kind == "Notebook"))
 }
 
 /// The replica that a [`Location`] names.

@@ -10,6 +10,7 @@ use muster_kinds::experiments::ExperimentStatus;
 use muster_kinds::{CommonStatus, ResourceStatus};
 use muster_launch::shell::shell_line;
 use muster_model::run_record::{Code, RunRecord};
+use muster_model::{MetaField, ObjectMeta};
 use muster_web::runs::Description;
 use serde_json::{Value, json};
 
@@ -161,16 +162,16 @@ async fn print_experiment(client: &Client, global: &Global, object: &Value) -> R
 
 fn print_header(object: &Value, run: Option<&Description>, code: Option<&Code>) {
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
-    print_field("Name:", &text(&object["metadata"]["name"]));
+    print_field("Name:", &text(object.meta(MetaField::Name)));
     if let Some(description) = run {
         print_run(description);
     }
-    if let Some(namespace) = object["metadata"]["namespace"].as_str() {
+    if let Some(namespace) = object.namespace() {
         print_field("Namespace:", namespace);
     }
 
     print_field("Kind:", &format!("{} ({})", text(&object["kind"]), text(&object["apiVersion"])));
-    print_field("UID:", &text(&object["metadata"]["uid"]));
+    print_field("UID:", &text(object.meta(MetaField::Uid)));
     if run.is_none() && code == Some(&Code::Expired) {
         print_field("Code:", "missing; its record has expired, or was lost in a restore");
     }
@@ -264,7 +265,7 @@ fn print_job(
     summary: &api::JobSummary,
     replicas: &[api::ReplicaSummary],
 ) -> Result<(), Failure> {
-    let created = object["metadata"]["creationTimestamp"].as_str().unwrap_or("-");
+    let created = object.creation_timestamp().unwrap_or("-");
     print_field("Created:", &format!("{created} ({} ago)", age(summary.created_ms)));
     let priority = summary.priority.filter(|priority| *priority != 0);
     let priority = priority.map(|priority| priority.to_string()).unwrap_or_default();
@@ -309,14 +310,20 @@ fn print_job(
 
 /// Prints the remaining fields of an object as YAML.
 fn print_remaining_fields(object: &Value) -> Result<(), Failure> {
-    if let Some(created) = object["metadata"]["creationTimestamp"].as_str() {
+    if let Some(created) = object.creation_timestamp() {
         print_field("Created:", created);
     }
     let common = ["apiVersion", "kind", "metadata"];
     let mut shown = serde_json::Map::new();
-    for name in ["labels", "annotations", "finalizers", "ownerReferences", "deletionTimestamp"] {
-        if let Some(value) = object["metadata"].get(name).filter(|value| !value.is_null()) {
-            shown.insert(name.to_owned(), value.clone());
+    for field in [
+        MetaField::Labels,
+        MetaField::Annotations,
+        MetaField::Finalizers,
+        MetaField::OwnerReferences,
+        MetaField::DeletionTimestamp,
+    ] {
+        if !object.meta(field).is_null() {
+            shown.insert(field.key().to_owned(), object.meta(field).clone());
         }
     }
     let fields = object.as_object().into_iter().flatten();

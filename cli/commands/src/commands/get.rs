@@ -8,7 +8,7 @@ use muster_apimachinery::LabelSelector;
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
 use muster_kinds::Resource;
-use muster_model::JobName;
+use muster_model::{JobName, ObjectMeta};
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
@@ -289,11 +289,10 @@ fn with_json(mut object: api::Object) -> api::Object {
 
 /// Returns whether an object is, or belongs to, the named job. An empty name matches everything.
 fn belongs_to_job(object: &Value, job: &str) -> bool {
-    let owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
-    let mut names = owners
-        .map(|owner| &owner["name"])
-        .chain([&object["metadata"]["name"], &object["involvedObject"]["name"]]);
-    job.is_empty() || names.any(|name| name == job)
+    job.is_empty()
+        || object.name() == job
+        || object["involvedObject"]["name"] == job
+        || object.owners().any(|owner| owner.name == job)
 }
 
 fn key(object: &api::Object) -> String {

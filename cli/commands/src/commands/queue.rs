@@ -14,10 +14,11 @@ pub(super) mod update;
 use std::process::ExitCode;
 
 use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, QueueRow};
+use muster_model::ObjectMeta;
 
 use self::args::{Queue, QueueCommand};
 use self::report::{print_results, result};
-use self::resources::{metadata, objects, refuse_queue_of_team};
+use self::resources::{objects, refuse_queue_of_team};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{DeleteOptions, delete};
 use crate::connect::connect;
@@ -58,9 +59,8 @@ async fn remove(global: &Global, name: &str, format: Format) -> Result<ExitCode,
     let mut results = Vec::new();
     // The ClusterQueue goes last, so that an interrupted command can be repeated.
     for (resource, object) in locals.chain([(CLUSTER_QUEUES, &queue)]) {
-        let target =
-            Target { kind: resource.to_owned(), name: metadata(object, "name").to_owned() };
-        let namespace = object["metadata"]["namespace"].as_str().unwrap_or(&global.namespace);
+        let target = Target { kind: resource.to_owned(), name: object.name().to_owned() };
+        let namespace = object.namespace().unwrap_or(&global.namespace);
         let deleted = delete(&client, namespace, &target, DeleteOptions::default()).await?;
         results.push(result(&deleted, "deleted"));
     }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use muster_client::Client;
-use muster_model::AccessRole;
+use muster_model::{AccessRole, ObjectMeta};
 use serde_json::{Value, json};
 
 use super::team::subjects::{self, Subjects};
@@ -135,12 +135,10 @@ fn changed_bindings(
     let Some(role) = role else { return Ok(subjects::rebind(bindings, named, None)) };
 
     // The bindings that admins have written themselves stay as they are.
-    bindings.retain(|binding| {
-        ROLES.iter().any(|role| binding["metadata"]["name"] == binding_name(*role))
-    });
+    bindings.retain(|binding| ROLES.iter().any(|role| binding.name() == binding_name(*role)));
     let target = binding_name(role);
     let wanted = new_binding(role);
-    match bindings.iter().find(|binding| binding["metadata"]["name"] == target) {
+    match bindings.iter().find(|binding| binding.name() == target) {
         None => bindings.push(wanted),
         Some(binding) if binding["roleRef"]["name"] == wanted["roleRef"]["name"] => {}
         Some(_) => {

@@ -19,7 +19,7 @@ use muster_kinds::serving::{
 };
 use muster_model::routes::notebook::GATEWAY_VARIABLE;
 use muster_model::routes::route_url;
-use muster_model::{ErrorCode, StorageUri};
+use muster_model::{ErrorCode, ObjectMeta, StorageUri};
 use serde_json::{Value, json};
 
 use self::args::Serve;
@@ -308,7 +308,7 @@ pub(super) async fn follow(
         let object = client.get(request.clone()).await?;
         let object: Value = decode(&object.json)?;
         let status = ServiceStatus::of(&object)?;
-        if !status.has_observed(object["metadata"]["generation"].as_u64().unwrap_or(0)) {
+        if !status.has_observed(object.generation().unwrap_or(0)) {
             continue;
         }
         if !model::are_current(client, namespace, &status.observed_versions).await? {

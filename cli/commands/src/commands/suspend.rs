@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use muster_client::{Client, GangStage, JobPhase, JobPhases, api};
 use muster_kinds::{notebooks, serving};
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, ObjectMeta};
 use serde_json::Value;
 
 use super::pipeline::args::PipelineRun;
@@ -109,8 +109,7 @@ async fn change_server(
     let is_stopped = if is_notebook {
         notebooks::is_stopped(&object)
     } else {
-        let value = object["metadata"]["annotations"][key].as_str();
-        value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        object.annotation(key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     };
 
     let stops = verb != Verb::Resume;

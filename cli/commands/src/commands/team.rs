@@ -15,7 +15,7 @@ use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, QueueRow, nvidia_gpus};
 use muster_kinds::{ProfileCondition, ProfileStatus, ResourceStatus};
 use muster_model::annotations::DEFAULT_GPUS;
 use muster_model::queues::DEFAULT_QUEUE;
-use muster_model::{AccessRole, ErrorCode};
+use muster_model::{AccessRole, ErrorCode, ObjectMeta};
 use serde_json::{Value, json};
 
 use self::args::{Team, TeamCommand};
@@ -136,7 +136,7 @@ async fn configure_new_queue(
         let request =
             api::GetRequest { namespace: team.into(), ..request(LOCAL_QUEUES, DEFAULT_QUEUE) };
         let mut local_queue = parse(&client.get(request).await?)?;
-        local_queue["metadata"]["annotations"][DEFAULT_GPUS] = "1".into();
+        local_queue.set_annotation(DEFAULT_GPUS, "1");
         Ok::<_, Failure>(vec![local_queue])
     };
     objects::update(client, &format!("team {team}"), change).await
@@ -188,7 +188,7 @@ async fn wait_until_synced(client: &Client, team: &str) -> Result<(), Failure> {
         loop {
             let profile = parse(&client.get(request(PROFILES, team)).await?)?;
             let status = ProfileStatus::of(&profile)?;
-            if profile["metadata"]["generation"] == status.observed_generation {
+            if profile.generation() == Some(status.observed_generation) {
                 let mut conditions = status.conditions.into_iter();
                 let failed =
                     conditions.find(|condition| condition.kind == ProfileCondition::Failed);
@@ -215,8 +215,8 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     let queues = parse_all(&objects::list(client, CLUSTER_QUEUES, "").await?)?;
     let mut rows = Vec::new();
     for profile in parse_all(&profiles)? {
-        let name = &profile["metadata"]["name"];
-        let of_team = bindings.iter().filter(|binding| binding["metadata"]["namespace"] == *name);
+        let name = profile.name();
+        let of_team = bindings.iter().filter(|binding| binding.namespace() == Some(name));
         let state = match ProfileStatus::of(&profile) {
             Ok(status) => status.conditions.first().map_or("-", |first| first.kind.as_str()),
             Err(error) => {
@@ -225,12 +225,12 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
             }
         };
         // A queue from `muster queue create` is not in the profile.
-        let gpus = match queues.iter().find(|queue| queue["metadata"]["name"] == *name) {
+        let gpus = match queues.iter().find(|queue| queue.name() == name) {
             Some(queue) => all_gpus(queue).to_string(),
             None => cell(&profile["spec"]["resourceQuotaSpec"]["hard"][TEAM_GPUS]),
         };
         rows.push(vec![
-            cell(name),
+            name.to_owned(),
             cell(&profile["spec"]["owner"]["name"]),
             gpus,
             subjects::roles(of_team).len().to_string(),

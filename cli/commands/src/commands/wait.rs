@@ -9,7 +9,7 @@ use muster_client::{Client, JobPhase, JobPhases, api};
 use muster_kinds::experiments::{ExperimentStatus, SuggestionStatus, TrialStatus};
 use muster_kinds::pipelines::RunStatus;
 use muster_kinds::{CommonStatus, Condition, Resource, ResourceStatus};
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, ObjectMeta};
 use serde_json::Value;
 
 use super::serve;
@@ -292,11 +292,12 @@ impl Goal {
                     conditions.push(Condition::new(run.state.as_str().to_owned(), true.into()));
                 }
 
-                let generation = &json["metadata"]["generation"];
                 conditions.iter().any(|condition| {
                     is_same_condition(&condition.kind, name)
                         && condition.status.as_str().eq_ignore_ascii_case(value)
-                        && condition.observed_generation.is_none_or(|seen| *generation == seen)
+                        && condition
+                            .observed_generation
+                            .is_none_or(|seen| json.generation() == Some(seen))
                 })
             }
         };

@@ -8,6 +8,7 @@ use muster_apimachinery::Column;
 use muster_client::api;
 use muster_kinds::Resource;
 use muster_model::annotations::CONTAINERS;
+use muster_model::{MetaField, ObjectMeta, StatusConditions};
 use serde_json::Value;
 
 use super::age::age;
@@ -260,7 +261,7 @@ fn pod_row(pod: &Value) -> Vec<String> {
     let status = [&pod["status"]["reason"], waiting, ended, &pod["status"]["phase"]];
     let status = status.into_iter().find(|value| value.is_string()).unwrap_or(&Value::Null);
     vec![
-        text(&pod["metadata"]["name"]),
+        pod.name().to_owned(),
         text(status),
         text(&container["restartCount"]),
         text(&pod["spec"]["nodeName"]),
@@ -288,15 +289,15 @@ fn node_header(format: Format) -> Vec<&'static str> {
 }
 
 fn node_row(node: &Value, format: Format) -> Vec<String> {
-    let ready = node["status"]["conditions"][0]["status"] == "True";
-    let mut status = if ready { "Ready" } else { "Unreachable" }.to_owned();
+    let conditions = StatusConditions::of(node);
+    let mut status = if conditions.holds("Ready") { "Ready" } else { "Unreachable" }.to_owned();
     if node["spec"]["unschedulable"] == true {
         status.push_str(",SchedulingDisabled");
     }
-    for condition in node["status"]["conditions"].as_array().into_iter().flatten().skip(1) {
-        status = format!("{status},{}", text(&condition["type"]));
+    for condition in conditions.iter().skip(1) {
+        status = format!("{status},{}", condition.kind());
     }
-    if node["metadata"]["labels"][CONTAINERS] == "false" {
+    if node.label(CONTAINERS) == Some("false") {
         status.push_str(",NoContainers");
     }
 
@@ -326,21 +327,16 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
     };
 
     let mut row = vec![
-        text(&node["metadata"]["name"]),
+        node.name().to_owned(),
         status,
-        age(milliseconds(&node["metadata"]["creationTimestamp"])),
+        age(milliseconds(node.meta(MetaField::CreationTimestamp))),
         text(&node["status"]["nodeInfo"]["kubeletVersion"]),
         text(&node["status"]["replicas"]),
         share("cpu"),
         share("memory"),
         share(if is_amd { "amd.com/gpu" } else { "nvidia.com/gpu" }),
         text(&node["status"]["addresses"][0]["address"]),
-        if node["metadata"]["labels"][muster_model::ISOLATION_LABEL] == "true" {
-            "yes"
-        } else {
-            "no"
-        }
-        .into(),
+        if node.label(muster_model::ISOLATION_LABEL) == Some("true") { "yes" } else { "no" }.into(),
     ];
 
     if format == Format::Wide {
@@ -369,7 +365,7 @@ fn taints(node: &Value) -> Vec<String> {
 }
 
 fn labels(node: &Value) -> Vec<String> {
-    let labels = node["metadata"]["labels"].as_object().into_iter().flatten();
+    let labels = node.labels().iter();
     labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default())).collect()
 }
 

@@ -4,9 +4,9 @@ use muster_client::{Client, api};
 use muster_kinds::ResourceStatus as _;
 use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
 use muster_kinds::notebooks::{self, NOTEBOOKS};
-use muster_model::ErrorCode;
 use muster_model::annotations::RANK;
 use muster_model::steps::REPLICATED_JOB_LABEL;
+use muster_model::{ErrorCode, MetaField, ObjectMeta};
 use serde_json::Value;
 
 use super::{Family, Intent, find, rules_out};
@@ -164,12 +164,12 @@ async fn owner_of_pod(
     };
 
     let pod: Value = decode(&pod.json)?;
-    let owner = &pod["metadata"]["ownerReferences"][0];
-    let annotations = &pod["metadata"]["annotations"];
+    let (kind, name) = pod.owner().map(|owner| (owner.kind, owner.name)).unwrap_or_default();
+    let annotations = pod.meta(MetaField::Annotations);
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let job = Target { kind: text(&owner["kind"]), name: text(&owner["name"]) };
+    let job = Target { kind: kind.to_owned(), name: name.to_owned() };
     // The pod of a finished step has a rank of another gang than the job's current one.
-    let labels = &pod["metadata"]["labels"];
+    let labels = pod.meta(MetaField::Labels);
     if job.kind == "TrainJob" || job.kind == "JobSet" {
         let step = text(&labels[REPLICATED_JOB_LABEL]);
         let suffix = target.name.strip_prefix(&format!("{}-", job.name)).unwrap_or_default();

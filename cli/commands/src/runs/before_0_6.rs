@@ -1,10 +1,10 @@
 //! Reads the runs of a coordinator before 0.6 from its jobs.
 
 use muster_client::{Client, JobPhase, JobPhases as _, api};
-use muster_model::RunNumber;
 use muster_model::annotations::JobOptions;
 use muster_model::run_summary::{LastValue, RunPhase, RunSummary, unescape};
 use muster_model::secrets::{asterisks, without_secrets};
+use muster_model::{ObjectMeta, RunNumber, StatusConditions};
 use serde_json::Value;
 
 use super::{Filter, is_earlier_run, request};
@@ -32,13 +32,12 @@ pub(super) fn read(object: &api::Object) -> Result<Option<RunSummary>, Failure> 
         return Ok(None);
     };
     // A coordinator of version 0.2 also returns the jobs of experiments and schedules.
-    if job["metadata"]["ownerReferences"][0].is_object() {
+    if job.owner().is_some() {
         return Ok(None);
     }
 
-    let mut conditions = job["status"]["conditions"].as_array().into_iter().flatten();
-    let suspension = conditions.find(|it| it["type"] == "Suspended" && it["status"] == "True");
-    let suspended = suspension.and_then(|it| it["lastTransitionTime"].as_str()?.parse().ok());
+    let suspension = StatusConditions::of(&job).find("Suspended").filter(|it| it.holds());
+    let suspended = suspension.and_then(|it| it.last_transition_time().parse().ok());
     let suspended = suspended.map(|at: jiff::Timestamp| at.as_millisecond().unsigned_abs());
     let phase = suspended.map(|_| JobPhase::Suspended).or(summary.phase());
     let phase = phase.map(RunPhase::from).unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use muster_model::annotations::GPU_FRACTION;
-use muster_model::{GpuVendor, Quantity, show_gpu_millis};
+use muster_model::{GpuVendor, ObjectMeta, Quantity, show_gpu_millis};
 use serde_json::Value;
 
 use crate::bytes::{self, Units};
@@ -100,12 +100,9 @@ impl Resources {
     /// contradict each other both get the value that was given.
     pub fn apply(&self, notebook: &mut Value) {
         if let Some(size) = &self.gpus {
-            let metadata = &mut notebook["metadata"];
             match size.gpu_share {
-                Some(share) => {
-                    metadata["annotations"][GPU_FRACTION] = show_gpu_millis(share.into()).into();
-                }
-                None => remove(metadata, "annotations", GPU_FRACTION),
+                Some(share) => notebook.set_annotation(GPU_FRACTION, show_gpu_millis(share.into())),
+                None => drop(notebook.remove_annotation(GPU_FRACTION)),
             }
         }
 

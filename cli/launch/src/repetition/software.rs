@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use muster_environments::Requirement;
 use muster_model::annotations::{ENVIRONMENT, JobOptions, PACKAGES, RUNTIME, VIRTUAL_ENVIRONMENT};
-use muster_model::matches_any_pattern;
 use muster_model::run_record::{PackageOrigin, Python, RunRecord, Software, SoftwareSource};
+use muster_model::{ObjectMeta, matches_any_pattern};
 use serde_json::Value;
 
-use super::{edit_list, for_each_template, remove};
+use super::{edit_list, for_each_template};
 use crate::options::Program;
 
 /// Installers, most of which no index has.
@@ -25,7 +25,7 @@ pub fn own_environment(record: &RunRecord) -> Option<PathBuf> {
 fn annotation(record: &RunRecord, key: &str) -> Option<String> {
     let mut found = None;
     for_each_template(&mut record.manifest.clone(), &mut |template| {
-        let value = template["metadata"]["annotations"][key].as_str();
+        let value = template.annotation(key);
         found = found.take().or(value.map(str::to_owned));
     });
     found
@@ -131,11 +131,12 @@ impl Installation {
 
     pub(super) fn apply(&self, template: &mut Value) {
         if let Some(packages) = self.packages.as_deref().filter(|list| !list.is_empty()) {
-            template["metadata"]["annotations"][PACKAGES] = packages.into();
+            template.set_annotation(PACKAGES, packages);
         }
         if self.image.is_some() {
-            remove(template, "/metadata/annotations", &[ENVIRONMENT, VIRTUAL_ENVIRONMENT]);
-            template["metadata"]["annotations"][RUNTIME] = "process".into();
+            template.remove_annotation(ENVIRONMENT);
+            template.remove_annotation(VIRTUAL_ENVIRONMENT);
+            template.set_annotation(RUNTIME, "process");
         }
         let Some(pod) = template.get_mut("spec") else { return };
         for field in ["initContainers", "containers"] {

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_apimachinery::selects;
-use muster_model::{AccessRole, Grant, Namespace, ObjectKey};
+use muster_model::{AccessRole, Grant, MetaField, Namespace, ObjectKey, ObjectMeta};
 use muster_state::{State, is_access_object};
 use serde_json::Value;
 
@@ -172,7 +172,7 @@ impl Rbac {
         for (key, role) in &objects {
             let selectors = role["aggregationRule"]["clusterRoleSelectors"].as_array();
             let is_aggregated = |candidate: &&(&ObjectKey, Value)| {
-                let labels = &candidate.1["metadata"]["labels"];
+                let labels = candidate.1.meta(MetaField::Labels);
                 candidate.0.resource == key.resource
                     && candidate.0 != *key
                     && selectors.into_iter().flatten().any(|selector| selects(selector, labels))

@@ -1,7 +1,9 @@
 //! Renders events as Kubernetes `Event` objects.
 
 use muster_kinds::{Resource, rfc3339};
-use muster_model::{EventId, GangPhase, JobId, ObjectKey, Severity, Timestamp, Wait};
+use muster_model::{
+    EventId, GangPhase, JobId, MetaField, ObjectKey, ObjectMeta, Severity, Timestamp, Wait,
+};
 use muster_state::{Job, State};
 use serde_json::{Value, json};
 
@@ -89,7 +91,7 @@ pub fn waiting_event(state: &State, waits: &PendingReasons, id: JobId) -> Option
         count: 1,
     };
     let mut event = render_event(fields);
-    event["metadata"]["name"] = format!("{}.waits", job.key.name).into();
+    event.set_meta(MetaField::Name, format!("{}.waits", job.key.name));
     Some(with_version(event, None))
 }
 

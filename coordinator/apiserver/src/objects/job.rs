@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use muster_controllers::{outline_error, shown_job};
-use muster_model::{JobId, JobKey, Rank, ReplicaId, Uid};
+use muster_model::{JobId, JobKey, MetaField, ObjectMeta, Rank, ReplicaId, Uid};
 use muster_proto::v1 as wire;
 use muster_state::{IndexGroup, State};
 use serde_json::{Value, json};
@@ -59,7 +59,7 @@ pub fn job_object(state: &State, id: JobId) -> Option<Value> {
 /// `kubectl apply` reports success without sending a request if its annotation is unchanged.
 /// Without the final line break, the annotation means the same, but kubectl sends the manifest.
 fn make_kubectl_apply_again(job: &mut Value) {
-    let annotations = job["metadata"].get_mut("annotations");
+    let annotations = job.metadata_mut().get_mut(MetaField::Annotations.key());
     if let Some(Value::String(text)) =
         annotations.and_then(|it| it.get_mut(LAST_APPLIED_ANNOTATION))
     {
@@ -71,7 +71,7 @@ fn make_kubectl_apply_again(job: &mut Value) {
 pub(crate) fn managed_object(state: &State, id: JobId) -> Option<Value> {
     let mut object = job_object(state, id)?;
     if let Ok(managed) = serde_json::from_str::<Value>(&state.job(id)?.managed) {
-        object["metadata"]["managedFields"] = managed;
+        object.set_meta(MetaField::ManagedFields, managed);
     }
     Some(object)
 }

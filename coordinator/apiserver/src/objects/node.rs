@@ -1,7 +1,9 @@
 //! Renders a node as a Kubernetes `Node` object.
 
 use muster_kinds::rfc3339;
-use muster_model::{NodeFaultKind, NodeId, Resources, TaintEffect, show_gpu_millis};
+use muster_model::{
+    ConditionStatus, NodeFaultKind, NodeId, Resources, TaintEffect, condition_json, show_gpu_millis,
+};
 use muster_proto::v1 as wire;
 use muster_state::{Node, NodePhase, State};
 use serde_json::{Value, json};
@@ -70,7 +72,7 @@ fn conditions(state: &State, id: NodeId, node: &Node) -> Vec<Value> {
     };
     let mut conditions = vec![json!({
         "type": "Ready",
-        "status": if ready { "True" } else { "Unknown" },
+        "status": if ready { ConditionStatus::True } else { ConditionStatus::Unknown },
         "reason": if ready { "AgentConnected" } else { "AgentUnreachable" },
         "lastTransitionTime": rfc3339(since),
     })];
@@ -81,23 +83,14 @@ fn conditions(state: &State, id: NodeId, node: &Node) -> Vec<Value> {
         let sentences: Vec<String> = faults
             .map(|active| format!("{}. {}", active.fault.message, active.fault.remedy))
             .collect();
-        conditions.push(json!({
-            "type": kind.condition(),
-            "status": "True",
-            "reason": kind.condition(),
-            "message": sentences.join(" "),
-            "lastTransitionTime": rfc3339(since),
-        }));
+        let name = kind.condition();
+        conditions.push(condition_json(name, true, name, &sentences.join(" "), since));
     }
 
     if let Some(mark) = node.taints.iter().find(|mark| mark.taint.key == DISK_PRESSURE) {
-        conditions.push(json!({
-            "type": "DiskPressure",
-            "status": "True",
-            "reason": "DiskAlmostFull",
-            "message": disk_pressure::describe(state, id, node),
-            "lastTransitionTime": rfc3339(mark.added),
-        }));
+        let message = disk_pressure::describe(state, id, node);
+        let reason = "DiskAlmostFull";
+        conditions.push(condition_json("DiskPressure", true, reason, &message, mark.added));
     }
     conditions
 }

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use muster_kinds::{replica_labels, rfc3339};
 use muster_model::annotations::{ATTEMPT, GENERATION, RANK, ROLE_INDEX};
 use muster_model::{
-    Attempt, ContainerSpec, EnvSource, ExitStatus, GangPhase, GangSpec, JobPhase, MissingRef, Rank,
-    ReplicaId, ReplicaPhase, RestartPolicy, RoleSpec, SourceKind, Timestamp, Tolerated, Toleration,
-    Wait,
+    Attempt, ConditionStatus, ContainerSpec, EnvSource, ExitStatus, GangPhase, GangSpec, JobPhase,
+    MissingRef, Rank, ReplicaId, ReplicaPhase, RestartPolicy, RoleSpec, SourceKind, Timestamp,
+    Tolerated, Toleration, Wait, controlled_by,
 };
 use muster_state::{FinishedReplica, FinishedStep, IndexPhase, Job, Replica, State};
 use serde_json::{Value, json};
@@ -73,13 +73,7 @@ pub(crate) fn pod_uid(job: &Job, rank: Rank, attempt: Attempt) -> String {
 
 pub(crate) fn owner_references(job: &Job) -> Value {
     let api_version = muster_kinds::api_version_of(&job.key.kind);
-    let key = &job.key;
-    json!([muster_controllers::owner_reference(
-        api_version,
-        &key.kind.0,
-        key.name.as_str(),
-        &job.uid
-    )])
+    controlled_by(api_version, &job.key.kind.0, job.key.name.as_str(), &job.uid.0)
 }
 
 /// Returns whether a job's replicas are listed as pods. They are not if the job is itself a pod or
@@ -182,7 +176,7 @@ fn pending_pod(
             "containerStatuses": statuses,
             "conditions": [{
                 "type": "PodScheduled",
-                "status": "False",
+                "status": ConditionStatus::False,
                 "reason": match wait {
                     Wait::Gated { .. } => "SchedulingGated",
                     _ => "Unschedulable",
@@ -393,7 +387,7 @@ fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
     let condition = |kind: &str, is_true: bool| {
         json!({
             "type": kind,
-            "status": if is_true { "True" } else { "False" },
+            "status": ConditionStatus::from(is_true),
             "lastTransitionTime": rfc3339(running_since.unwrap_or(job.created)),
         })
     };

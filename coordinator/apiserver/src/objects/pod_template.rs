@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use muster_model::{JobId, ReplicaId, RoleSpec};
+use muster_model::{JobId, MetaField, ObjectMeta, ReplicaId, RoleSpec};
 use muster_state::{Index, Job, State};
 use serde_json::{Value, json};
 
@@ -30,10 +30,11 @@ impl PodTemplate {
 
     /// Adds the template to the own fields of a pod.
     pub(crate) fn complete(&self, mut pod: Value) -> Value {
-        let metadata = &mut pod["metadata"];
-        metadata["labels"] = self.labels_with(metadata["labels"].take());
-        metadata["annotations"] = merge(&self.annotations, metadata["annotations"].take());
-        metadata["annotations"].sort_all_objects();
+        let labels = pod.meta_mut(MetaField::Labels);
+        *labels = self.labels_with(labels.take());
+        let annotations = pod.meta_mut(MetaField::Annotations);
+        *annotations = merge(&self.annotations, annotations.take());
+        annotations.sort_all_objects();
         pod["spec"] = merge(&self.spec, pod["spec"].take());
         pod
     }

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_controllers::unreadable_outline;
 use muster_kinds::{ObjectView, OwnedObject, QuotaResource, Resource, Source, shown_status};
-use muster_model::{Namespace, ObjectKey, Reason, SourceKind, Timestamp, Uid};
+use muster_model::{
+    MetaField, Namespace, ObjectKey, ObjectMeta, Reason, SourceKind, Timestamp, Uid,
+};
 use muster_state::{MISSING_KEY_ANNOTATION, OwnedIndex, State, UNREADABLE_TYPE, limit_of};
 use serde_json::{Value, json};
 
@@ -66,12 +68,11 @@ pub(crate) fn unreadable_reason(object: &Value) -> Option<Reason> {
     if object["type"] != UNREADABLE_TYPE || object["kind"] != "Secret" {
         return None;
     }
-    let metadata = &object["metadata"];
-    let key = metadata["annotations"][MISSING_KEY_ANNOTATION].as_str()?.to_owned();
+    let key = object.annotation(MISSING_KEY_ANNOTATION)?.to_owned();
     let object = ObjectKey {
         resource: SourceKind::Secret.resource().to_owned(),
-        namespace: metadata["namespace"].as_str()?.to_owned(),
-        name: metadata["name"].as_str()?.to_owned(),
+        namespace: object.namespace()?.to_owned(),
+        name: object.given_name()?.to_owned(),
     };
     Some(Reason::SecretUnreadable { object, key })
 }
@@ -97,10 +98,10 @@ pub(crate) fn shipped_object(resource: Resource, key: &ObjectKey) -> Option<Valu
 pub(crate) fn shipped_objects(resource: Resource) -> BTreeMap<(String, String), Value> {
     let mut objects = BTreeMap::new();
     for mut object in resource.shipped() {
-        let [namespace, name] = ["namespace", "name"]
-            .map(|field| object["metadata"][field].as_str().unwrap_or_default().to_owned());
-        object["metadata"]["uid"] = format!("shipped-{name}").into();
-        object["metadata"]["generation"] = 1.into();
+        let namespace = object.namespace().unwrap_or_default().to_owned();
+        let name = object.name().to_owned();
+        object.set_meta(MetaField::Uid, format!("shipped-{name}"));
+        object.set_meta(MetaField::Generation, 1);
         set_version(&mut object, 1);
         objects.insert((namespace, name), object);
     }
@@ -121,9 +122,9 @@ pub(crate) fn implied_namespace(resource: Resource, name: &str, cluster: &str) -
         owned_by: &|_| Vec::new(),
     };
     let mut namespace = with_version(view.show(resource), None);
-    if let Some(metadata) = namespace["metadata"].as_object_mut() {
+    if let Some(metadata) = namespace.metadata_mut().as_object_mut() {
         // The creation time is unknown.
-        metadata.remove("creationTimestamp");
+        metadata.remove(MetaField::CreationTimestamp.key());
     }
     namespace
 }

@@ -1,8 +1,8 @@
 //! Short summaries of jobs and their replicas, for clients that follow a job.
 
 use muster_model::{
-    ConditionType, GangPhase, JobId, JobPhase, Pending, Rank, Rendezvous, ReplicaId, ReplicaPhase,
-    Wait,
+    ConditionType, GangPhase, JobId, JobPhase, ObjectMeta, Pending, Rank, Rendezvous, ReplicaId,
+    ReplicaPhase, Wait,
 };
 use muster_proto::v1 as wire;
 use muster_sessions::PreparationProgress;
@@ -164,8 +164,8 @@ fn deletion_detail(job: &Job) -> String {
         Ok(manifest) => manifest,
         Err(error) => return format!("is being deleted, but {error}"),
     };
-    let finalizers = manifest["metadata"]["finalizers"].as_array().into_iter().flatten();
-    let names: Vec<&str> = finalizers.filter_map(serde_json::Value::as_str).collect();
+    let names: Vec<&str> =
+        manifest.finalizers().iter().filter_map(serde_json::Value::as_str).collect();
     match names.join(", ") {
         names if names.is_empty() => "is being deleted".into(),
         names => format!(

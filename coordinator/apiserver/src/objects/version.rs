@@ -1,6 +1,7 @@
 //! `metadata.resourceVersion`, which encodes the Raft index of a change and its position within
 //! that entry.
 
+use muster_model::{MetaField, ObjectMeta};
 use muster_state::Index;
 use serde_json::Value;
 
@@ -20,8 +21,8 @@ pub(crate) fn index_of_version(version: &str) -> Index {
 
 /// Sets the resource version of an object.
 pub(crate) fn set_version(object: &mut Value, version: u64) {
-    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.insert("resourceVersion".into(), version.to_string().into());
+    if object.metadata().is_object() {
+        object.set_meta(MetaField::ResourceVersion, version.to_string());
     }
 }
 

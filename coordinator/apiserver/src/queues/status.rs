@@ -6,7 +6,7 @@ use muster_kinds::queues::{CLUSTER_QUEUES, COHORTS, LOCAL_QUEUES};
 use muster_model::queues::{
     CohortName, FlavorQuotas, QueueFault, QueueName, QueueWait, Quota, StopPolicy,
 };
-use muster_model::{ObjectKey, ResourceName};
+use muster_model::{ConditionStatus, MetaField, ObjectKey, ObjectMeta, ResourceName};
 use muster_scheduler::quotas::QueueId;
 use serde_json::{Value, json};
 
@@ -109,15 +109,15 @@ fn unlisted_flavors(tally: &Tally, listed: &[&FlavorQuotas]) -> Vec<FlavorQuotas
 
 /// The `Active` condition of a queue. `problem` is the reason and the message if it is inactive.
 fn conditions(queue: &Value, problem: Option<(&str, String)>) -> Value {
-    let status = if problem.is_some() { "False" } else { "True" };
+    let status = ConditionStatus::from(problem.is_none());
     let (reason, message) = problem.unwrap_or(("Ready", "Can admit new workloads".to_owned()));
     json!([{
         "type": "Active",
         "status": status,
         "reason": reason,
         "message": message,
-        "observedGeneration": queue["metadata"]["generation"],
-        "lastTransitionTime": queue["metadata"]["creationTimestamp"],
+        "observedGeneration": queue.meta(MetaField::Generation),
+        "lastTransitionTime": queue.meta(MetaField::CreationTimestamp),
     }])
 }
 

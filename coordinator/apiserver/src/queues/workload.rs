@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_kinds::queues::API_VERSION;
 use muster_kinds::rfc3339;
 use muster_model::queues::{DEFAULT_QUEUE, FlavorName};
-use muster_model::{JobId, JobPhase, Rank, ResourceName, RoleSpec, Timestamp, Wait};
+use muster_model::{JobId, JobPhase, Rank, ResourceName, RoleSpec, Wait, condition_json};
 use muster_state::{Gang, Job, JobStatus, State};
 use serde_json::{Value, json};
 
@@ -72,23 +72,13 @@ pub fn workload_object(state: &State, waits: &PendingReasons, id: JobId) -> Opti
 
 /// `wait` is the reason and the message for a job that is not admitted.
 fn workload_status(job: &Job, gang: &Gang, status: &JobStatus, wait: (&str, String)) -> Value {
-    let condition = |name: &str, is_true: bool, reason: &str, message: &str, at: Timestamp| {
-        json!({
-            "type": name,
-            "status": if is_true { "True" } else { "False" },
-            "reason": reason,
-            "message": message,
-            "lastTransitionTime": rfc3339(at),
-        })
-    };
-
     let mut rendered = json!({});
     let mut conditions = Vec::new();
     let has_finished = status.phase.is_final();
     if gang.phase.is_placed() || (has_finished && gang.placed_at.is_some()) {
         let at = gang.placed_at.or(status.started).unwrap_or(job.created);
         for name in ["QuotaReserved", "Admitted"] {
-            conditions.push(condition(name, true, name, "the job is placed", at));
+            conditions.push(condition_json(name, true, name, "the job is placed", at));
         }
         if let Some(admission) = gang.admission.as_ref().filter(|found| found.queue.is_some()) {
             let mut first_rank = Rank(0);
@@ -103,20 +93,20 @@ fn workload_status(job: &Job, gang: &Gang, status: &JobStatus, wait: (&str, Stri
             });
         }
     } else if !has_finished {
-        conditions.push(condition("QuotaReserved", false, wait.0, &wait.1, gang.since));
+        conditions.push(condition_json("QuotaReserved", false, wait.0, &wait.1, gang.since));
     }
 
     if let Some(preemption) = gang.preemption.as_ref().filter(|found| found.ranks.is_empty()) {
         let cause = format!("{:?}", preemption.cause);
         let message = "the job gave up its place";
-        conditions.push(condition("Evicted", true, "Preempted", message, preemption.at));
-        conditions.push(condition("Preempted", true, &cause, message, preemption.at));
+        conditions.push(condition_json("Evicted", true, "Preempted", message, preemption.at));
+        conditions.push(condition_json("Preempted", true, &cause, message, preemption.at));
     }
 
     if has_finished {
         let reason = if status.phase == JobPhase::Succeeded { "Succeeded" } else { "Failed" };
         let at = status.completed.unwrap_or(gang.since);
-        conditions.push(condition("Finished", true, reason, "the job has ended", at));
+        conditions.push(condition_json("Finished", true, reason, "the job has ended", at));
     }
 
     if let Some(run_time) = status.run_time.filter(|run_time| run_time.earlier.0 > 0) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use muster_apimachinery::{FieldSelector, LabelSelector};
 use muster_controllers::outline_error;
+use muster_model::{MetaField, ObjectMeta};
 use serde_json::{Value, json};
 
 use crate::objects::{PodTemplate, set_version};
@@ -50,12 +51,12 @@ impl CachedObject {
     /// Creates the pod of a replica from its own fields.
     pub(super) fn pod(template: Arc<PodTemplate>, mut own: Value) -> Self {
         let version = shown_version(&own);
-        own["metadata"]["resourceVersion"].take();
-        let labels = own["metadata"]["labels"].take();
+        own.meta_mut(MetaField::ResourceVersion).take();
+        let labels = own.meta_mut(MetaField::Labels).take();
         let pod = CompactPod {
             template,
-            namespace: metadata_text(&own, "namespace").into(),
-            uid: metadata_text(&own, "uid").into(),
+            namespace: own.namespace().unwrap_or_default().into(),
+            uid: own.uid().into(),
             labels: labels.to_string().as_str().into(),
             fields: own.to_string().as_str().into(),
         };
@@ -68,7 +69,7 @@ impl CachedObject {
             Form::Whole(object) => Arc::clone(object),
             Form::Pod { pod, version } => {
                 let mut own = pod.own_fields();
-                own["metadata"]["labels"] = pod.own_labels();
+                own.set_meta(MetaField::Labels, pod.own_labels());
                 set_version(&mut own, *version);
                 Arc::new(pod.template.complete(own))
             }
@@ -93,14 +94,14 @@ impl CachedObject {
     /// Returns the namespace, which is empty for a cluster-scoped object.
     pub fn namespace(&self) -> &str {
         match &self.0 {
-            Form::Whole(object) => metadata_text(object, "namespace"),
+            Form::Whole(object) => object.namespace().unwrap_or_default(),
             Form::Pod { pod, .. } => &pod.namespace,
         }
     }
 
     pub(super) fn uid(&self) -> &str {
         match &self.0 {
-            Form::Whole(object) => metadata_text(object, "uid"),
+            Form::Whole(object) => object.uid(),
             Form::Pod { pod, .. } => &pod.uid,
         }
     }
@@ -125,8 +126,8 @@ impl CachedObject {
             // A negated requirement must not select an object with unknown labels for deletion.
             Form::Whole(object) => selector.matches(object) && outline_error(object).is_none(),
             Form::Pod { pod, .. } => {
-                let mut object = json!({"metadata": {}});
-                object["metadata"]["labels"] = pod.template.labels_with(pod.own_labels());
+                let mut object = json!({});
+                object.set_meta(MetaField::Labels, pod.template.labels_with(pod.own_labels()));
                 selector.matches(&object)
             }
         }
@@ -158,12 +159,8 @@ impl CachedObject {
     }
 }
 
-fn metadata_text<'o>(object: &'o Value, field: &str) -> &'o str {
-    object["metadata"][field].as_str().unwrap_or_default()
-}
-
 fn shown_version(object: &Value) -> u64 {
-    metadata_text(object, "resourceVersion").parse().unwrap_or(1)
+    object.resource_version().parse().unwrap_or(1)
 }
 
 /// Estimates the memory that a value uses.

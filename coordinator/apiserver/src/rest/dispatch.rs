@@ -7,6 +7,7 @@ use muster_apimachinery::{
     aggregated, api_versions, group, group_list, openapi_v2, resource_list,
 };
 use muster_kinds::{Resource, Source};
+use muster_model::ObjectMeta;
 use tokio_stream::StreamExt as _;
 
 use super::access::require;
@@ -149,8 +150,7 @@ async fn handle_resource(
             && name.is_empty()
             && let Ok(object) = body::object(&request.headers, &request.bytes)
         {
-            let name = object["metadata"]["name"].as_str().unwrap_or_default();
-            audit::object(&info.qualified(), target.namespace_text(), name);
+            audit::object(&info.qualified(), target.namespace_text(), object.name());
         }
     })?;
 

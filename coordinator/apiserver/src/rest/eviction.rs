@@ -5,7 +5,7 @@
 
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_driver::DriverError;
-use muster_model::{JobId, Millis, Reason, Uid};
+use muster_model::{JobId, Millis, ObjectMeta, Reason, Uid};
 use muster_state::{Body, EvictGang};
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ use super::body;
 use super::context::{ResourceRequest, RestContext};
 use super::read::target_entry;
 use super::response::{self, HttpResponse, driver_status};
-use super::write::{expect_kind, is_dry_run, uid};
+use super::write::{expect_kind, is_dry_run};
 use super::write_status::write_error_status;
 use crate::write::{Deletion, Propagation};
 
@@ -63,7 +63,7 @@ async fn delete_pod(
         resource: request.target.resource,
         namespace: request.target.namespace_text().to_owned(),
         name: request.target.name.clone(),
-        uid: Some(Uid(uid(pod).to_owned())),
+        uid: Some(Uid(pod.uid().to_owned())),
         unchanged_since: None,
         propagation: Propagation::Background,
         grace,

@@ -6,7 +6,7 @@ use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, Response, header};
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_driver::Clock;
-use muster_model::{NodeId, ReplicaPhase, Timestamp};
+use muster_model::{NodeId, ObjectMeta, ReplicaPhase, Timestamp};
 use muster_proto::v1::{LogCall, LogLine};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_sessions::LogReader;
@@ -18,7 +18,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::context::{ResourceRequest, RestContext};
 use super::read::{bad_request, target_entry};
 use super::response::{HttpResponse, driver_status};
-use super::write::uid;
 use crate::objects::PlacedReplica;
 
 /// Number of chunks buffered before backpressure reaches the agent.
@@ -63,7 +62,7 @@ pub(super) async fn log(
     let mut options = LogOptions::from_query(query)?;
     let tail = query.number("tailLines").map_err(bad_request)?;
     let entry = target_entry(context, request).await?;
-    let uid = uid(&entry.object).to_owned();
+    let uid = entry.object.uid().to_owned();
     let replica = entry.replica;
     let source =
         context.driver.read_linearizable(move |state| find_source(state, replica, &uid)).await;
@@ -77,7 +76,7 @@ pub(super) async fn log(
         .collect();
 
     let first = containers.first().copied().unwrap_or("main").to_owned();
-    let is_trial = entry.object["metadata"]["labels"]["katib.kubeflow.org/trial"].is_string();
+    let is_trial = entry.object.label("katib.kubeflow.org/trial").is_some();
     let container = match query.get("container") {
         // Katib's clients read a trial's output from this sidecar, so serve the main container's
         // log.

@@ -8,7 +8,7 @@ use muster_apimachinery::{
 };
 use muster_driver::Clock;
 use muster_kinds::{Resource, Source};
-use muster_model::JobId;
+use muster_model::{JobId, MetaField, ObjectMeta, OwnerReference};
 use muster_state::Index;
 use serde_json::{Value, json};
 
@@ -73,11 +73,8 @@ impl Filter {
             let namespace = request.target.namespace_text().to_owned();
             history.find(&(render::pods(), namespace, name.to_owned()))
         });
-        let owner = pod
-            .as_ref()
-            .and_then(|pod| pod.object["metadata"]["ownerReferences"][0]["uid"].as_str());
-        match owner {
-            Some(uid) => {
+        match pod.as_ref().and_then(|pod| pod.object.owner()) {
+            Some(OwnerReference { uid, .. }) => {
                 Self { fields: FieldSelector::equal("involvedObject.uid", uid), ..self.clone() }
             }
             None => self.clone(),
@@ -138,7 +135,7 @@ impl OutputFormat {
                 if !with_columns {
                     table["columnDefinitions"] = json!([]);
                 }
-                let version = object["metadata"]["resourceVersion"].clone();
+                let version = object.meta(MetaField::ResourceVersion).clone();
                 table["metadata"] = json!({"resourceVersion": version});
                 table
             }
@@ -443,9 +440,7 @@ fn visible(
         return objects;
     }
     let is_visible = |object: &CachedObject| {
-        let object = object.value();
-        let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        let namespace = muster_model::Namespace::new(name).ok();
+        let namespace = muster_model::Namespace::new(object.value().name()).ok();
         caller.require(muster_model::AccessRole::Viewer, namespace.as_ref(), "get").is_ok()
     };
     objects.into_iter().filter(is_visible).collect()

@@ -2,7 +2,7 @@
 
 use muster_kinds::Resource;
 use muster_kinds::queues::API_VERSION as KUEUE_VERSION;
-use muster_model::{EventId, GangPhase, JobId, NodeId, ObjectKey, Rank, ReplicaId};
+use muster_model::{EventId, GangPhase, JobId, NodeId, ObjectKey, ObjectMeta, Rank, ReplicaId};
 use muster_state::{Job, State};
 use serde_json::Value;
 
@@ -116,8 +116,7 @@ fn keyed_event(object: Value) -> Option<RenderedObject> {
 
 /// Keys an object by its own namespace and name.
 fn keyed(resource: Resource, object: Value) -> Option<RenderedObject> {
-    let text = |field: &str| object["metadata"][field].as_str().map(str::to_owned);
-    let key = (resource, text("namespace")?, text("name")?);
+    let key = (resource, object.namespace()?.to_owned(), object.given_name()?.to_owned());
     Some(RenderedObject { key, object: object.into(), replica: None })
 }
 

@@ -1,6 +1,7 @@
 //! `pytorchjobs/scale`: the number of Workers, for `kubectl scale` and autoscalers.
 
 use muster_apimachinery::{ApiStatus, json_patch, merge_patch};
+use muster_model::{MetaField, ObjectMeta};
 use serde_json::{Value, json};
 
 use super::body;
@@ -34,7 +35,7 @@ pub(super) async fn patch(
     const MERGE_PATCH: &str = "application/merge-patch+json";
     let mut scale = read(context, request).await?;
     // Only a version that the patch itself sets is a precondition.
-    scale["metadata"]["resourceVersion"].take();
+    scale.meta_mut(MetaField::ResourceVersion).take();
     match &*body::media_type(&request.headers) {
         MERGE_PATCH => merge_patch(&mut scale, &body::json(&request.bytes)?),
         JSON_PATCH => {
@@ -60,8 +61,14 @@ async fn read(context: &RestContext, request: &ResourceRequest) -> Result<Value,
             "selector": status["selector"].as_str().unwrap_or_default(),
         },
     });
-    for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
-        scale["metadata"][field] = job["metadata"][field].clone();
+    for field in [
+        MetaField::Name,
+        MetaField::Namespace,
+        MetaField::Uid,
+        MetaField::ResourceVersion,
+        MetaField::CreationTimestamp,
+    ] {
+        scale.set_meta(field, job.meta(field).clone());
     }
     Ok(scale)
 }
@@ -75,9 +82,9 @@ async fn set(
     let replicas =
         scale["spec"].get("replicas").filter(|value| !value.is_null()).cloned().unwrap_or(0.into());
     let mut patch = json!({"spec": {"pytorchReplicaSpecs": {"Worker": {"replicas": replicas}}}});
-    for field in ["uid", "resourceVersion"] {
-        if let Some(expected) = scale["metadata"][field].as_str().filter(|text| !text.is_empty()) {
-            patch["metadata"][field] = expected.into();
+    for field in [MetaField::Uid, MetaField::ResourceVersion] {
+        if let Some(expected) = scale.meta(field).as_str().filter(|text| !text.is_empty()) {
+            patch.set_meta(field, expected);
         }
     }
     write(context, request, Change::Patch(Patch::Merge(patch))).await?;

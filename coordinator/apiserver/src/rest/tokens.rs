@@ -3,7 +3,7 @@
 use muster_apimachinery::{ApiStatus, Cause};
 use muster_driver::Clock;
 use muster_kinds::rfc3339;
-use muster_model::{Millis, Timestamp, TokenId};
+use muster_model::{Millis, ObjectMeta, Timestamp, TokenId};
 use muster_state::{Body, CreateToken, TokenPurpose};
 use muster_trust::{Fingerprint, Seed, UserToken};
 
@@ -11,7 +11,7 @@ use super::body;
 use super::context::{ResourceRequest, RestContext};
 use super::read::target_object;
 use super::response::{self, HttpResponse, driver_status};
-use super::write::{expect_kind, is_dry_run, uid};
+use super::write::{expect_kind, is_dry_run};
 use crate::access::{AccountToken, account_user};
 use crate::random::name_suffix;
 
@@ -56,7 +56,7 @@ pub(super) async fn create(
     };
 
     let user = account_user(request.target.namespace_text(), &request.target.name);
-    let name = AccountToken { user, uid: uid(&account).to_owned() }.name(&name_suffix());
+    let name = AccountToken { user, uid: account.uid().to_owned() }.name(&name_suffix());
     // No CA fingerprint is needed, because clients trust the CA in their kubeconfig.
     let token = UserToken::new(&name, &Seed::random(), Fingerprint::of(&[]));
     if !is_dry_run(request)? {

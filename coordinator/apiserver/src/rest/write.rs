@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::http::header;
 use muster_apimachinery::{ApiStatus, Cause, ResourceInfo, StatusReason};
 use muster_kinds::Source;
-use muster_model::{Millis, Namespace, Uid};
+use muster_model::{MetaField, Millis, Namespace, ObjectMeta, Uid};
 use serde_json::{Value, json};
 
 use super::body;
@@ -64,7 +64,7 @@ pub(super) fn expect_kind(
 /// Checks a submitted object against the request path, and fills in a missing kind and API version.
 fn check_against_path(request: &ResourceRequest, mut object: Value) -> Result<Value, ApiStatus> {
     let info = request.target.info();
-    if !object.is_object() || !(object["metadata"].is_null() || object["metadata"].is_object()) {
+    if !object.is_object() || !(object.metadata().is_null() || object.metadata().is_object()) {
         return Err(ApiStatus::bad_request(format!("the body must be a {}", info.kind)));
     }
 
@@ -82,7 +82,7 @@ fn check_against_path(request: &ResourceRequest, mut object: Value) -> Result<Va
     }
 
     let namespace = request.target.namespace_text();
-    match object["metadata"]["namespace"].as_str().unwrap_or_default() {
+    match object.namespace().unwrap_or_default() {
         "" => {}
         same if same == namespace => {}
         other => {
@@ -140,7 +140,7 @@ pub(super) async fn create(
     request: &ResourceRequest,
 ) -> Result<HttpResponse, ApiStatus> {
     let object = body_object(request)?;
-    if object["metadata"]["resourceVersion"].as_str().is_some_and(|version| !version.is_empty()) {
+    if !object.resource_version().is_empty() {
         return Err(ApiStatus::bad_request(
             "resourceVersion should not be set on objects to be created",
         ));
@@ -198,7 +198,7 @@ fn apply_change(request: &ResourceRequest) -> Result<Change, ApiStatus> {
         return Err(ApiStatus::invalid(request.target.info(), &request.target.name, vec![cause]));
     }
     let config = check_against_path(request, body::yaml(&request.bytes)?)?;
-    if config["metadata"]["managedFields"].as_array().is_some_and(|fields| !fields.is_empty()) {
+    if config.meta(MetaField::ManagedFields).as_array().is_some_and(|fields| !fields.is_empty()) {
         return Err(ApiStatus::bad_request("metadata.managedFields must be nil"));
     }
     Ok(Change::Apply { config, force: request.query.flag("force"), allow_create: true })
@@ -256,13 +256,12 @@ pub(super) async fn write(
             object_at(&result.state, cluster, target.resource, target.namespace_text(), name)
                 .unwrap_or_default();
         // A dry run reports the version of the object that it would replace.
-        match (object["metadata"].as_object_mut(), current) {
-            (Some(metadata), Some(current)) => {
-                let version = current["metadata"]["resourceVersion"].clone();
-                metadata.insert("resourceVersion".into(), version);
+        match current {
+            Some(current) if object.metadata().is_object() => {
+                let version = current.meta(MetaField::ResourceVersion).clone();
+                object.set_meta(MetaField::ResourceVersion, version);
             }
-            (Some(metadata), None) => drop(metadata.shift_remove("resourceVersion")),
-            _ => {}
+            _ => drop(object.remove_meta(MetaField::ResourceVersion)),
         }
         Arc::new(object)
     } else {
@@ -280,15 +279,8 @@ pub(super) async fn write(
 
 /// Returns the object without its finalizers.
 fn without_finalizers(mut object: Arc<Value>) -> Arc<Value> {
-    if let Some(metadata) = Arc::make_mut(&mut object)["metadata"].as_object_mut() {
-        metadata.shift_remove("finalizers");
-    }
+    Arc::make_mut(&mut object).remove_meta(MetaField::Finalizers);
     object
-}
-
-/// Returns the uid of an object.
-pub(super) fn uid(object: &Value) -> &str {
-    object["metadata"]["uid"].as_str().unwrap_or_default()
 }
 
 /// Reads the deletion options from the body or the query.
@@ -347,13 +339,13 @@ pub(super) async fn delete(
     if !deletion.dry_run {
         // Compare uids, because a built-in runtime of the same name may have reappeared.
         let remaining = find_entry(context, request, name).await?;
-        if let Some(terminating) = remaining.filter(|remaining| uid(&remaining.object) == deleted.0)
+        if let Some(terminating) = remaining.filter(|remaining| remaining.object.uid() == deleted.0)
         {
             return Ok(response::json(200, &terminating.object));
         }
     }
 
-    let last_version = before.filter(|before| uid(&before.object) == deleted.0);
+    let last_version = before.filter(|before| before.object.uid() == deleted.0);
     let last_version = last_version.map(|before| (*before.object).clone());
     Ok(response::json(
         200,
@@ -415,9 +407,7 @@ async fn explain_replica_error(
 
 /// Builds the error for an attempt to change or delete the pod of a replica.
 fn replica_refusal(info: &ResourceInfo, name: &str, pod: &Value, operation: &str) -> ApiStatus {
-    let owner = &pod["metadata"]["ownerReferences"][0];
-    let kind = owner["kind"].as_str().unwrap_or("a job");
-    let owner = owner["name"].as_str().unwrap_or_default();
+    let (kind, owner) = pod.owner().map_or(("a job", ""), |owner| (owner.kind, owner.name));
     let advice = match operation {
         "deleted" => "whose pods start and stop together: delete or suspend the job instead",
         _ => "and is derived from it: change the job instead, for example its labels",

@@ -2,7 +2,7 @@
 
 use muster_controllers::{creation, is_held, quota_of};
 use muster_kinds::{Admission, AdmittedObject, Resource, Source};
-use muster_model::{GangSpec, SchedulingPolicy, Uid, UserName};
+use muster_model::{GangSpec, MetaField, ObjectMeta, SchedulingPolicy, Uid, UserName};
 use muster_state::{Apply, CreateJob, PutObject, UpdateJob};
 use serde_json::Value;
 
@@ -89,13 +89,13 @@ impl Accepted {
                 Apply::Update(Box::new(update))
             }
             (Admission::Object(AdmittedObject { mut manifest, .. }), None) => {
-                let text = |field: &str| manifest["metadata"][field].as_str().unwrap_or_default();
-                let key = object_key(resource, text("namespace"), text("name"));
+                let key =
+                    object_key(resource, manifest.namespace().unwrap_or_default(), manifest.name());
                 // The contents of a namespace delay its deletion, as a finalizer does.
                 let held = is_held(&manifest) || resource.source() == Source::Namespaces;
                 let quota = quota_of(resource, &manifest);
                 if !managed.is_null() {
-                    manifest["metadata"]["managedFields"] = managed;
+                    manifest.set_meta(MetaField::ManagedFields, managed);
                 }
 
                 let based_on = old.and_then(|old| old.version);

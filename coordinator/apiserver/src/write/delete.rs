@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use muster_driver::DriverError;
 use muster_kinds::{Resource, Source};
-use muster_model::{Millis, Namespace, Reason, RequestId, Uid, UnreadableManifest};
+use muster_model::{
+    MetaField, Millis, Namespace, ObjectMeta, Reason, RequestId, Uid, UnreadableManifest,
+};
 use muster_state::{
     Apply, Body, DeleteJob, DeleteObject, Index, Owned, PutObject, State, UpdateJob,
 };
@@ -151,8 +153,7 @@ impl Writer {
         deletion: &Deletion,
         old: &Existing,
     ) -> Result<(), WriteError> {
-        let finalizers = old.manifest["metadata"]["finalizers"].as_array();
-        let mut finalizers = finalizers.cloned().unwrap_or_default();
+        let mut finalizers = old.manifest.finalizers().to_vec();
         if old.is_deleting
             || old.is_unreadable()
             || finalizers.iter().any(|finalizer| finalizer == FOREGROUND_FINALIZER)
@@ -264,7 +265,7 @@ pub(super) fn orphan_commands(
 
 /// Removes `owner` from the owner references of a manifest. Returns `None` if it is not among them.
 fn without_owner(mut manifest: Value, owner: &Uid) -> Option<Value> {
-    let owners = manifest["metadata"]["ownerReferences"].as_array_mut()?;
+    let owners = manifest.meta_mut(MetaField::OwnerReferences).as_array_mut()?;
     let before = owners.len();
     owners.retain(|reference| reference["uid"] != owner.0.as_str());
     (owners.len() < before).then_some(manifest)

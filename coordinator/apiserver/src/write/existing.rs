@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_controllers::job_manifest;
 use muster_kinds::{Resource, Source};
-use muster_model::{GangSpec, JobKey, JobKind, JobName, Namespace, Uid};
+use muster_model::{GangSpec, JobKey, JobKind, JobName, MetaField, Namespace, ObjectMeta, Uid};
 use muster_state::{Index, Job, State};
 use serde_json::Value;
 
@@ -77,12 +77,9 @@ pub(super) fn find(
     if let Some(object) = state.tables().objects.get(&key) {
         let rendered = stored_object(state, resource, &key)?;
         let mut manifest = object.manifest(&key).unwrap_or_else(|_| rendered.clone());
-        let metadata = manifest["metadata"].as_object_mut();
         return Some(Existing {
             rendered,
-            managed: metadata
-                .and_then(|fields| fields.shift_remove("managedFields"))
-                .unwrap_or_default(),
+            managed: manifest.remove_meta(MetaField::ManagedFields).unwrap_or_default(),
             manifest,
             version: state.tables().objects.version(&key),
             uid: object.uid.clone(),
@@ -99,7 +96,7 @@ pub(super) fn find(
     };
 
     Some(Existing {
-        uid: Uid(rendered["metadata"]["uid"].as_str().unwrap_or_default().to_owned()),
+        uid: Uid(rendered.uid().to_owned()),
         manifest: rendered.clone(),
         rendered,
         managed: Value::Null,

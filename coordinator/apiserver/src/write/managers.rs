@@ -6,7 +6,7 @@
 use muster_apimachinery::{Manager, is_applied_by, record_applied, record_update};
 use muster_driver::Clock;
 use muster_kinds::{Resource, rfc3339};
-use muster_model::Timestamp;
+use muster_model::{MetaField, ObjectMeta, Timestamp};
 use serde_json::{Value, json};
 
 /// The field manager name of `muster`.
@@ -43,7 +43,7 @@ impl<'m> Managers<'m> {
         if managed.is_null() {
             record_applied(&mut object, &self.muster());
         } else {
-            object["metadata"]["managedFields"] = managed.clone();
+            object.set_meta(MetaField::ManagedFields, managed.clone());
         }
         object
     }
@@ -65,7 +65,7 @@ impl<'m> Managers<'m> {
     /// Removes the managed fields from an object and returns them in their stored form.
     pub(super) fn take(&self, object: &mut Value) -> Value {
         // `is_applied_by` parses the fields of all managers, so the names are checked first.
-        let entries = object["metadata"]["managedFields"].as_array();
+        let entries = object.meta(MetaField::ManagedFields).as_array();
         let is_listed =
             entries.into_iter().flatten().any(|entry| entry["manager"] == MUSTER_MANAGER);
         let is_applied_by_muster = is_listed && is_applied_by(object, &self.muster());
@@ -76,6 +76,5 @@ impl<'m> Managers<'m> {
 
 /// Removes and returns the managed fields of an object.
 pub(super) fn take_managers(object: &mut Value) -> Value {
-    let metadata = object["metadata"].as_object_mut();
-    metadata.and_then(|metadata| metadata.shift_remove("managedFields")).unwrap_or_default()
+    object.remove_meta(MetaField::ManagedFields).unwrap_or_default()
 }

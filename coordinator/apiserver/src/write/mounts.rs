@@ -4,7 +4,8 @@ use muster_controllers::{MountRefusal, data_sets, locate_mounts};
 use muster_kinds::{Admitted, Rejection, Resource};
 use muster_model::annotations::AFTER;
 use muster_model::{
-    Dependency, FieldError, FieldPath, GangSpec, MODEL_DIR, Problem, UserName, without_query,
+    Dependency, FieldError, FieldPath, GangSpec, MODEL_DIR, MetaField, ObjectMeta, Problem,
+    UserName, without_query,
 };
 use muster_state::State;
 use serde_json::Value;
@@ -59,8 +60,7 @@ pub(super) fn pin(
             if old
                 .is_none_or(|old| !old.to_string().contains(&format!("{}:", refusal.address))) =>
         {
-            let metadata = &new["metadata"];
-            let name = metadata["name"].as_str().or(metadata["generateName"].as_str());
+            let name = new.given_name().or(new.meta(MetaField::GenerateName).as_str());
             Err(rejection(info.kind, name.unwrap_or_default(), &refusal).into())
         }
         _ => Ok(()),

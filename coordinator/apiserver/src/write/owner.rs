@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use muster_apimachinery::selects;
 use muster_kinds::notebooks::NotebookPod;
 use muster_kinds::pipelines::{RECURRING, RecurringStatus};
-use muster_model::{GangSpec, PodSpec, Resources, RoleSpec, UserName};
+use muster_model::{GangSpec, MetaField, ObjectMeta, PodSpec, Resources, RoleSpec, UserName};
 use muster_state::{PutObject, State, charged_user, is_stand_in};
 use serde_json::{Map, Value, json};
 
@@ -61,9 +61,9 @@ pub(super) fn changes_inputs(old: &Value, new: &Value, pod_defaults: &[Value]) -
     match new["kind"].as_str() {
         Some("Notebook") => changes_pod_inputs(old, new, pod_defaults),
         // Its pod gets them, and they choose its packages and PodDefaults.
-        Some("Tensorboard") => ["labels", "annotations"]
+        Some("Tensorboard") => [MetaField::Labels, MetaField::Annotations]
             .into_iter()
-            .any(|field| old["metadata"][field] != new["metadata"][field]),
+            .any(|field| old.meta(field) != new.meta(field)),
         // The coordinator trusts the endpoint of a bucket according to who has set it.
         Some("Secret") => old["data"] != new["data"],
         Some("RecurringRun") => {
@@ -91,9 +91,10 @@ fn changes_pod_inputs(old: &Value, new: &Value, pod_defaults: &[Value]) -> bool 
     }
 
     let specs = json!([new["spec"], additions]).to_string();
-    ["labels", "annotations"].into_iter().any(|field| {
-        let old = &old["metadata"][field];
-        let new = &new["metadata"][field];
+    [MetaField::Labels, MetaField::Annotations].into_iter().any(|field| {
+        let old = old.meta(field);
+        let new = new.meta(field);
+        let field = field.key();
         let reads_all = specs.contains(&format!("\"metadata.{field}\""));
         let is_read = |key: &str| reads_all || specs.contains(&format!("{field}['{key}']"));
         let mut keys = [old, new].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
@@ -102,9 +103,8 @@ fn changes_pod_inputs(old: &Value, new: &Value, pod_defaults: &[Value]) -> bool 
 }
 
 fn applies_to(pod_default: &Value, pod: &Value) -> bool {
-    let metadata = &pod["metadata"];
-    metadata["annotations"]["poddefault.admission.kubeflow.org/exclude"] != "true"
-        && selects(&pod_default["spec"]["selector"], &metadata["labels"])
+    pod.annotation("poddefault.admission.kubeflow.org/exclude") != Some("true")
+        && selects(&pod_default["spec"]["selector"], pod.meta(MetaField::Labels))
 }
 
 /// Returns a warning if a notebook submits something without its owner's privileges.
@@ -145,7 +145,7 @@ pub(super) fn resumes_for_former_owner(state: &State, put: &PutObject) -> bool {
 /// The fields of an object's spec and Muster's annotations, from which its controller derives jobs.
 fn work(manifest: &Value) -> BTreeMap<&String, &Value> {
     let spec = manifest["spec"].as_object().into_iter().flatten();
-    let annotations = manifest["metadata"]["annotations"].as_object().into_iter().flatten();
+    let annotations = manifest.annotations().iter();
     let spec = spec.filter(|(name, _)| !CONTROL_FIELDS.contains(&name.as_str()));
     spec.chain(annotations.filter(|(name, _)| name.starts_with("muster.dev/"))).collect()
 }

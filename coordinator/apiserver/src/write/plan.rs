@@ -9,7 +9,10 @@ use muster_kinds::{
     WarningKind,
 };
 use muster_model::annotations::{FOLDER, JobOptions, SUBMIT_DIR};
-use muster_model::{FieldError, FieldPath, GpuVendor, Problem, ResourceName, Uid};
+use muster_model::{
+    FieldError, FieldPath, GpuVendor, MetaField, ObjectMeta, OwnerReference, Problem, ResourceName,
+    Uid,
+};
 use muster_state::{Apply, State};
 use serde_json::{Value, json};
 
@@ -116,12 +119,12 @@ impl Planner<'_> {
         let resource = write.resource;
         let mut new = object.clone();
         if !write.name.is_empty() {
-            new["metadata"]["name"] = write.name.as_str().into();
+            new.set_meta(MetaField::Name, write.name.as_str());
         }
 
         // The selector is added when a Job is rendered, so clients send it back with what they
         // read.
-        let selector = job_selector(new["metadata"]["name"].as_str().unwrap_or_default());
+        let selector = job_selector(new.name());
         if new["spec"]["selector"] == selector {
             strip_rendered_fields(&mut new["spec"], &json!({"selector": selector}), None);
         }
@@ -187,7 +190,7 @@ impl Planner<'_> {
         // Applying a manifest again does not suspend the job. `muster suspend` sends the job as it
         // was read, with its uid.
         let is_applied_again = match change {
-            Change::Apply { config, .. } => config["metadata"]["uid"].is_null(),
+            Change::Apply { config, .. } => config.meta(MetaField::Uid).is_null(),
             _ => self.options.manager == CLIENT_SIDE_APPLY,
         };
         let mut cleared = None;
@@ -209,14 +212,14 @@ impl Planner<'_> {
         }
 
         // A patch or an apply configuration may omit these fields.
-        for field in ["name", "namespace"] {
-            if let Some(value) = old.manifest["metadata"].get(field) {
-                new["metadata"][field] = value.clone();
+        for field in [MetaField::Name, MetaField::Namespace] {
+            if let Some(value) = old.manifest.metadata().get(field.key()) {
+                new.set_meta(field, value.clone());
             }
         }
 
         let managed = managers.take(&mut new);
-        let namespace = old.manifest["metadata"]["namespace"].as_str().unwrap_or_default();
+        let namespace = old.manifest.namespace().unwrap_or_default();
         mounts::pin(self.state, resource, namespace, &mut new, Some(&old.manifest))?;
         let (mut admission, outcome) =
             match resource.admit_change(&old.manifest, &old.rendered["status"], &new, context)? {
@@ -236,8 +239,8 @@ impl Planner<'_> {
                 }
             };
 
-        if admission.manifest()["metadata"]["ownerReferences"]
-            != old.manifest["metadata"]["ownerReferences"]
+        if admission.manifest().meta(MetaField::OwnerReferences)
+            != old.manifest.meta(MetaField::OwnerReferences)
         {
             self.check_owners(admission.manifest())?;
         }
@@ -278,22 +281,21 @@ impl Planner<'_> {
 
     /// Refuses an owner in another namespace, whose controller would count the object as its own.
     fn check_owners(&self, manifest: &Value) -> Result<(), Refusal> {
-        let metadata = &manifest["metadata"];
-        let is_foreign = |reference: &Value| {
-            let uid = Uid(reference["uid"].as_str().unwrap_or_default().into());
+        let is_foreign = |owner: OwnerReference<'_>| {
+            let uid = Uid(owner.uid.into());
             let job = self.state.job_by_uid(&uid).and_then(|id| self.state.job(id));
             let of_job = job.map(|job| job.key.namespace.to_string());
             let namespace =
                 of_job.or_else(|| Some(self.state.object_by_uid(&uid)?.namespace.clone()));
             namespace.is_some_and(|namespace| {
-                !namespace.is_empty() && metadata["namespace"] != *namespace
+                !namespace.is_empty() && manifest.namespace() != Some(&namespace)
             })
         };
-        if !metadata["ownerReferences"].as_array().into_iter().flatten().any(is_foreign) {
+        if !manifest.owners().any(is_foreign) {
             return Ok(());
         }
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let object = format!("{} {}", text(&manifest["kind"]), text(&metadata["name"]));
+        let kind = manifest["kind"].as_str().unwrap_or_default();
+        let object = format!("{kind} {}", manifest.name());
         let path = FieldPath::root().field("metadata").field("ownerReferences");
         let advice = "an owner must be in the same namespace; remove the reference".to_owned();
         let errors = vec![FieldError::new(path, Problem::Forbidden, advice)];
@@ -386,30 +388,28 @@ impl Planner<'_> {
         let manifest = old.map(|old| &old.manifest);
         virtual_environment::annotate(new, manifest, &self.options.virtual_environment);
         let before =
-            |name: &str| old.map(|old| old.manifest["metadata"]["annotations"][name].clone());
+            |name: &str| old.map(|old| old.manifest.meta(MetaField::Annotations)[name].clone());
         let options = self.options;
         if !options.folder.is_empty() {
-            new["metadata"]["annotations"][FOLDER] = options.folder.as_str().into();
+            new.set_annotation(FOLDER, options.folder.as_str());
         }
         if options.submit_dir.is_empty() {
             return;
         }
 
-        if !has_annotation(new, FOLDER)
+        if new.annotation(FOLDER).is_none()
             && let Some(before @ Value::String(_)) = before(FOLDER)
         {
-            new["metadata"]["annotations"][FOLDER] = before;
+            new.set_annotation(FOLDER, before);
         }
 
-        if has_annotation(new, SUBMIT_DIR) {
+        if new.annotation(SUBMIT_DIR).is_some() {
             return;
         }
         match before(SUBMIT_DIR) {
             Some(Value::Null) => {}
-            Some(before) => new["metadata"]["annotations"][SUBMIT_DIR] = before,
-            None => {
-                new["metadata"]["annotations"][SUBMIT_DIR] = options.submit_dir.as_str().into();
-            }
+            Some(before) => new.set_annotation(SUBMIT_DIR, before),
+            None => new.set_annotation(SUBMIT_DIR, options.submit_dir.as_str()),
         }
     }
 }
@@ -417,10 +417,6 @@ impl Planner<'_> {
 fn has_values(secret: &Value) -> bool {
     let is_filled = |field: &&str| secret[*field].as_object().is_some_and(|map| !map.is_empty());
     ["data", "stringData"].iter().any(is_filled)
-}
-
-fn has_annotation(manifest: &Value, annotation: &str) -> bool {
-    manifest["metadata"]["annotations"][annotation].is_string()
 }
 
 /// Plans storing an accepted object, replacing `old` if there is one.
@@ -458,9 +454,8 @@ fn written(
     outcome: Outcome,
     warnings: Vec<String>,
 ) -> WrittenObject {
-    let text = |field: &str| manifest["metadata"][field].as_str().unwrap_or_default().to_owned();
-    let namespace = text("namespace");
-    let name = text("name");
+    let namespace = manifest.namespace().unwrap_or_default().to_owned();
+    let name = manifest.name().to_owned();
     let warning_fields = BTreeMap::new();
     WrittenObject { resource, namespace, name, uid, outcome, warnings, warning_fields }
 }
@@ -480,13 +475,11 @@ fn apply_patch(rendered: &Value, patch: &Patch) -> Result<Value, Refusal> {
 /// Rejects a change that is based on a different object or an outdated version, as Kubernetes does.
 /// Status updates do not make a version outdated; only writes to the object do.
 fn check_preconditions(new: &Value, old: &Existing) -> Result<(), Refusal> {
-    let given = |field: &str| new["metadata"][field].as_str().filter(|text| !text.is_empty());
-    let metadata = &new["metadata"];
-    let before = &old.manifest["metadata"];
+    let given = |field| new.meta(field).as_str().filter(|text| !text.is_empty());
     for (field, new, actual) in [
         ("kind", &new["kind"], &old.manifest["kind"]),
-        ("name", &metadata["name"], &before["name"]),
-        ("namespace", &metadata["namespace"], &before["namespace"]),
+        ("name", new.meta(MetaField::Name), old.manifest.meta(MetaField::Name)),
+        ("namespace", new.meta(MetaField::Namespace), old.manifest.meta(MetaField::Namespace)),
     ] {
         let text =
             |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
@@ -496,13 +489,13 @@ fn check_preconditions(new: &Value, old: &Existing) -> Result<(), Refusal> {
             return Err(Refusal::Renamed { field, to });
         }
     }
-    if let Some(expected) = given("uid").filter(|uid| *uid != old.uid.0) {
+    if let Some(expected) = given(MetaField::Uid).filter(|uid| *uid != old.uid.0) {
         return Err(Refusal::UidMismatch {
             expected: expected.to_owned(),
             actual: old.uid.clone(),
         });
     }
-    let seen = given("resourceVersion").map(index_of_version);
+    let seen = given(MetaField::ResourceVersion).map(index_of_version);
     match (seen, old.version) {
         (Some(seen), Some(version)) if seen < version => Err(Refusal::Modified),
         _ => Ok(()),
@@ -511,17 +504,14 @@ fn check_preconditions(new: &Value, old: &Existing) -> Result<(), Refusal> {
 
 /// Rejects new finalizers on an object that is being deleted.
 fn check_finalizers(new: &Value, old: &Existing) -> Result<(), Refusal> {
-    let finalizers = |object: &Value| object["metadata"]["finalizers"].as_array().cloned();
-    let before = finalizers(&old.manifest).unwrap_or_default();
-    if !old.is_deleting
-        || finalizers(new).unwrap_or_default().iter().all(|finalizer| before.contains(finalizer))
-    {
+    let before = old.manifest.finalizers();
+    if !old.is_deleting || new.finalizers().iter().all(|finalizer| before.contains(finalizer)) {
         return Ok(());
     }
     let path = FieldPath::root().field("metadata").field("finalizers");
     let advice = "no new finalizers can be added if the object is being deleted";
     let errors = vec![FieldError::new(path, Problem::Forbidden, advice)];
-    let object = old.manifest["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+    let object = old.manifest.name().to_owned();
     Err(Rejection::Invalid { object, errors }.into())
 }
 

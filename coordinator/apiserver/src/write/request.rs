@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use muster_driver::DriverError;
 use muster_kinds::Resource;
-use muster_model::{Namespace, Uid, UserName};
+use muster_model::{MetaField, Namespace, ObjectMeta, Uid, UserName};
 use muster_state::State;
 use serde_json::Value;
 
@@ -30,10 +30,9 @@ impl Write {
             Change::Apply { config, .. } => config,
             Change::Patch(_) => &Value::Null,
         };
-        let text =
-            |field: &str| manifest["metadata"][field].as_str().filter(|text| !text.is_empty());
-        let name = Some(&*self.name).filter(|name| !name.is_empty()).or(text("name"));
-        (text("namespace").unwrap_or(self.namespace.as_str()), name)
+        let text = |field| manifest.meta(field).as_str().filter(|text| !text.is_empty());
+        let name = Some(&*self.name).filter(|name| !name.is_empty()).or(text(MetaField::Name));
+        (text(MetaField::Namespace).unwrap_or(self.namespace.as_str()), name)
     }
 }
 

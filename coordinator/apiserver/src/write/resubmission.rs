@@ -3,7 +3,7 @@
 //! Treating it as an update would report success for a job that is about to disappear.
 
 use muster_kinds::{AdmitContext, Resource};
-use muster_model::{GangPhase, JobId};
+use muster_model::{GangPhase, JobId, MetaField, ObjectMeta};
 use muster_state::{Apply, State};
 use serde_json::Value;
 
@@ -31,7 +31,7 @@ impl Planner<'_> {
     ) -> Result<Planned, Refusal> {
         let is_creation = matches!(write.change, Change::Create(_));
         // A uid makes an applied manifest a change of that very job.
-        let wants_new_job = is_creation || manifest["metadata"]["uid"].is_null();
+        let wants_new_job = is_creation || manifest.meta(MetaField::Uid).is_null();
         let job = self.state.job_by_uid(&old.uid).and_then(|id| self.state.job(id));
         if wants_new_job && job.is_some_and(|job| self.state.can_yield_name(job)) {
             return self.create(write, manifest, context);
@@ -40,8 +40,8 @@ impl Planner<'_> {
         if !is_creation {
             let planned = self.update(write.resource, &write.change, old, context)?;
             if let Some(Apply::Update(update)) = &planned.command
-                && serde_json::from_str(&update.manifest)
-                    .is_ok_and(|new| finalizer_count(&new) < finalizer_count(&old.manifest))
+                && serde_json::from_str::<Value>(&update.manifest)
+                    .is_ok_and(|new| new.finalizers().len() < old.manifest.finalizers().len())
             {
                 return Ok(planned);
             }
@@ -61,10 +61,6 @@ pub(super) fn replacement(
     (old.deleting.is_none() && commands.iter().any(takes_name)).then_some(Apply::KeepRun(old.id))
 }
 
-fn finalizer_count(manifest: &Value) -> usize {
-    manifest["metadata"]["finalizers"].as_array().map_or(0, Vec::len)
-}
-
 /// Returns the whole manifest of a write that would create its object if there were none.
 pub(super) fn submitted_manifest(write: &Write) -> Option<Value> {
     match &write.change {
@@ -82,10 +78,10 @@ pub(super) fn submitted_manifest(write: &Write) -> Option<Value> {
 /// Returns the manifest behind a patch of `kubectl apply`, which records it in an annotation.
 fn applied_by_kubectl(write: &Write, patch: &Value) -> Option<Value> {
     // Other clients send the annotation back as part of the job that they have read.
-    if !patch["metadata"]["uid"].is_null() {
+    if !patch.meta(MetaField::Uid).is_null() {
         return None;
     }
-    let text = patch["metadata"]["annotations"][LAST_APPLIED_ANNOTATION].as_str()?;
+    let text = patch.annotation(LAST_APPLIED_ANNOTATION)?;
     let mut manifest: Value = serde_json::from_str(text).ok()?;
     if Resource::of_manifest(&manifest).ok()? != write.resource {
         return None;

@@ -8,7 +8,7 @@ use muster_kinds::experiments::{
 };
 use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::annotations::{FOLDER, JobOptions, SUBMIT_DIR, WORKSPACE};
-use muster_model::{ObjectKey, Uid, UnreadableManifest};
+use muster_model::{MetaField, ObjectKey, ObjectMeta, Uid, UnreadableManifest};
 use muster_state::{PutObject, PutOwned};
 use muster_tuning::{Outcome, Suggestion, Trial};
 use serde::Deserialize;
@@ -202,9 +202,8 @@ impl Experiment<'_> {
         // A user who may create experiments here is not necessarily allowed to read other
         // namespaces.
         let is_own = *config_map_namespace == self.view.key.namespace;
-        let object = object.filter(|object| {
-            is_own || object["metadata"]["labels"][SHARED_LABEL.0] == SHARED_LABEL.1
-        });
+        let object =
+            object.filter(|object| is_own || object.label(SHARED_LABEL.0) == Some(SHARED_LABEL.1));
         let object = match object {
             Some(object) => object,
             None if is_own => return Err(StartError::MissingConfigMap { name }),
@@ -243,11 +242,11 @@ impl Experiment<'_> {
         let job = template.job(parameters, &assignments, trial, in_shell);
         let mut job = job.map_err(|source| StartError::InvalidTemplate { source, is_inline })?;
 
-        let annotations = &object["metadata"]["annotations"];
-        for name in INHERITED_ANNOTATIONS.into_iter().filter(|name| annotations[*name].is_string())
-        {
-            if job["metadata"]["annotations"][name].is_null() {
-                job["metadata"]["annotations"][name] = annotations[name].clone();
+        for name in INHERITED_ANNOTATIONS {
+            if let Some(value) = object.annotation(name)
+                && job.meta(MetaField::Annotations)[name].is_null()
+            {
+                job.set_annotation(name, value);
             }
         }
 
@@ -273,8 +272,7 @@ impl Experiment<'_> {
             failure_condition: template.failure_condition.clone(),
         };
 
-        let labels = object["metadata"]["labels"].as_object().cloned();
-        let mut labels = Value::Object(labels.unwrap_or_default());
+        let mut labels = Value::Object(object.labels().clone());
         for (name, value) in &suggestion.labels {
             labels[name] = value.as_str().into();
         }

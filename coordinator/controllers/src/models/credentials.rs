@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use muster_model::{ModelLocation, StorageUri};
+use muster_model::{ModelLocation, ObjectMeta, StorageUri};
 use serde_json::Value;
 
 use super::{ModelError, ModelRequest, Scope};
@@ -50,9 +50,8 @@ pub(super) fn remote(
     let of_account = if parsed == StorageUri::S3 { Some(&account) } else { None };
     for object in of_account.into_iter().chain(secret.as_ref().map(|(_, secret)| secret)) {
         for (annotation, setting) in S3_ANNOTATIONS {
-            let value =
-                &object["metadata"]["annotations"][format!("{ANNOTATION_PREFIX}{annotation}")];
-            settings.extend(value.as_str().map(|value| (setting.to_owned(), value.to_owned())));
+            let value = object.annotation(&format!("{ANNOTATION_PREFIX}{annotation}"));
+            settings.extend(value.map(|value| (setting.to_owned(), value.to_owned())));
         }
     }
 
@@ -85,7 +84,7 @@ fn is_meant_for(secret: &Value, uri: StorageUri<'_>) -> bool {
             let endpoint = format!("{ANNOTATION_PREFIX}s3-endpoint");
             has("AWS_SECRET_ACCESS_KEY")
                 || has("awsSecretAccessKey")
-                || secret["metadata"]["annotations"][endpoint].is_string()
+                || secret.annotation(&endpoint).is_some()
         }
         StorageUri::Gcs => {
             has("gcloud-application-credentials.json") || has("STORAGE_EMULATOR_HOST")

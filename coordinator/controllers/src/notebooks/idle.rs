@@ -3,7 +3,7 @@
 use muster_kinds::notebooks::{NOTEBOOKS, NotebookStatus, STOPPED_ANNOTATION};
 use muster_kinds::{ResourceStatus, rfc3339, timestamp};
 use muster_model::annotations::{IDLE_TIMEOUT, duration};
-use muster_model::{JobId, Millis, ObjectKey, Severity, Timestamp};
+use muster_model::{JobId, Millis, ObjectKey, ObjectMeta, Severity, Timestamp};
 use muster_state::{Job, Notice, PutObject, PutOwned, State, Step};
 use serde_json::Value;
 
@@ -138,16 +138,15 @@ fn timeout(view: &View<'_>, job: &Job) -> Option<Millis> {
         local_queue,
         cluster_queue,
     ];
-    let timeout_of = |object: Value| {
-        duration(&object["metadata"]["annotations"][IDLE_TIMEOUT].as_str()?.trim().to_lowercase())
-    };
+    let timeout_of =
+        |object: Value| duration(&object.annotation(IDLE_TIMEOUT)?.trim().to_lowercase());
     objects.into_iter().flatten().filter_map(timeout_of).min()
 }
 
 /// Returns the step that stops a notebook as a user would.
 pub(super) fn stop(view: &View<'_>, manifest: &Value, timeout: Millis) -> Outcome {
     let mut manifest = manifest.clone();
-    manifest["metadata"]["annotations"][STOPPED_ANNOTATION] = rfc3339(view.now).into();
+    manifest.set_annotation(STOPPED_ANNOTATION, rfc3339(view.now));
     let object = PutObject {
         key: view.key.clone(),
         based_on: view.state.tables().objects.version(view.key),

@@ -3,7 +3,7 @@
 use muster_kinds::is_quota_key;
 use muster_kinds::queues::{ChangeError, QueueChange, Team, nvidia_gpus};
 use muster_model::annotations::DEFAULT_GPUS;
-use muster_model::{AccessRole, Namespace, Quantity};
+use muster_model::{AccessRole, Namespace, ObjectMeta, Quantity};
 use serde_json::{Value, json};
 
 /// The key of a profile's quota that becomes the size of its queue, so that further jobs wait
@@ -57,7 +57,7 @@ impl Part {
     }
 
     pub(super) fn name(&self) -> &str {
-        self.manifest["metadata"]["name"].as_str().unwrap_or_default()
+        self.manifest.name()
     }
 }
 
@@ -136,7 +136,7 @@ fn queue(namespace: &Namespace, gpus: u64) -> [Part; 3] {
 
     // A whole node may exceed the quota, and members cannot see the size of the nodes.
     let mut local_queue = team.local_queue();
-    local_queue["metadata"]["annotations"][DEFAULT_GPUS] = gpus.min(1).to_string().into();
+    local_queue.set_annotation(DEFAULT_GPUS, gpus.min(1).to_string());
     [
         // All teams share the flavor.
         Part { manifest: Team::flavor(), is_owned: false, managed: Managed::Nothing },

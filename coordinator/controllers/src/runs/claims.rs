@@ -4,7 +4,7 @@
 //! A claim is a directory on the nodes, so deleting it takes a job that empties it.
 
 use muster_model::annotations::ENVIRONMENT;
-use muster_model::{ObjectKey, Uid};
+use muster_model::{MetaField, ObjectKey, ObjectMeta, Uid};
 use muster_pipelines::{CREATE_CLAIM_IMAGE, Step};
 use muster_state::{Owned, PutObject, PutOwned};
 use serde_json::{Value, json};
@@ -38,7 +38,7 @@ fn key(view: &View<'_>, name: String) -> ObjectKey {
 
 /// Gives a claim step a real command.
 pub(super) fn set_command(template: &mut Value, step: &Step) {
-    template["metadata"]["annotations"][ENVIRONMENT] = "none".into();
+    template.set_annotation(ENVIRONMENT, "none");
     let pod = &mut template["spec"];
     pod["containers"][0]["command"] = if step.program.image == CREATE_CLAIM_IMAGE {
         json!(["sh", "-c", r#"printf %s "$0" > "$1""#, name(step), step.files.get("name")])
@@ -67,7 +67,7 @@ pub(super) fn to_create(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>
     });
     if !step.parameters.contains_key("pvc_name") {
         // The name is generated, so no other run can use the claim.
-        manifest["metadata"]["ownerReferences"] = owned_by_run(view);
+        manifest.set_meta(MetaField::OwnerReferences, owned_by_run(view));
     }
     admit(view, &manifest)?;
     let uid = Uid(format!("{}-claim", step.id.0));

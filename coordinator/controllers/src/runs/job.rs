@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_kinds::notebooks::connect_clients;
 use muster_model::annotations::{self, PodOptions};
-use muster_model::{ObjectKey, StepOutputs, SuccessRule, Uid, VolumeSource};
+use muster_model::{MetaField, ObjectKey, ObjectMeta, StepOutputs, SuccessRule, Uid, VolumeSource};
 use muster_pipelines::{Program, Run, Step};
 use muster_state::CreateJob;
 use serde_json::{Value, json};
@@ -56,7 +56,7 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
         },
         "spec": {"backoffLimit": 0, "template": template(view, run, step)?},
     });
-    merge(&mut manifest["spec"]["template"]["metadata"]["labels"], json!(labels));
+    merge(manifest["spec"]["template"].meta_mut(MetaField::Labels), json!(labels));
 
     if let Some(seconds) = step.settings.deadline {
         manifest["spec"]["activeDeadlineSeconds"] = seconds.into();
@@ -95,7 +95,7 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
 fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError> {
     let mut program = step.program.clone();
     let annotations = python::adapt(&mut program);
-    if step.settings.metadata["annotations"][annotations::FOLDER].is_string() {
+    if step.settings.metadata.annotation(annotations::FOLDER).is_some() {
         python::import_project(&mut program);
     }
     shell::adapt(&mut program);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use muster_model::annotations::{COPY_ON_WRITE, STEP_INPUTS};
 pub(crate) use muster_model::data::ARTIFACT_CLAIM;
-use muster_model::{ExitStatus, Failure, JobId, PodSpec, ReplicaId, StartFailure};
+use muster_model::{ExitStatus, Failure, JobId, ObjectMeta, PodSpec, ReplicaId, StartFailure};
 pub(crate) use muster_pipelines::CLAIM_ROOT;
 use muster_pipelines::{BUCKETS, Run, Step, WORKSPACE, in_bucket, step_folder};
 use muster_state::State;
@@ -86,7 +86,7 @@ pub(super) fn attach(template: &mut Value, run: &Run, step: &Step) -> Result<(),
         transfer(pod, &uris)?;
     }
     if !input_volumes.is_empty() {
-        template["metadata"]["annotations"][COPY_ON_WRITE] = input_volumes.join(", ").into();
+        template.set_annotation(COPY_ON_WRITE, input_volumes.join(", "));
     }
 
     Ok(())

@@ -6,8 +6,8 @@ use muster_kinds::serving::{
 use muster_model::routes::Scaling;
 use muster_model::service::Endpoint;
 use muster_model::{
-    MODEL_SERVER_IMAGE, ModelLocation, ModelMount, ModelPin, Namespace, ObjectKey, StorageUri,
-    UserName, without_query,
+    MODEL_SERVER_IMAGE, ModelLocation, ModelMount, ModelPin, Namespace, ObjectKey, ObjectMeta,
+    StorageUri, UserName, without_query,
 };
 use muster_state::{ServiceHealth, State};
 use serde::{Deserialize, Serialize};
@@ -188,10 +188,9 @@ impl Revision {
 
     pub(super) fn pod(&self, name: &str) -> Value {
         let mut pod = self.template.replica.pod.clone();
-        pod["metadata"]["labels"][REVISION_LABEL] = name.into();
+        pod.set_label(REVISION_LABEL, name);
         if self.secrets_version > 0 {
-            pod["metadata"]["annotations"][SECRETS_ANNOTATION] =
-                self.secrets_version.to_string().into();
+            pod.set_annotation(SECRETS_ANNOTATION, self.secrets_version.to_string());
         }
         pod
     }

@@ -10,7 +10,7 @@ use muster_kinds::serving::{
     ServiceStatus, VARIABLES_LABEL,
 };
 use muster_model::routes::{Route, Routing, Target};
-use muster_model::{EnvSource, EnvVar, ObjectKey, Severity};
+use muster_model::{EnvSource, EnvVar, ObjectKey, ObjectMeta, Severity};
 use muster_state::{Notice, Owned};
 use serde::Deserialize;
 use serde_json::Value;
@@ -117,7 +117,7 @@ fn unused_secrets(view: &View<'_>, status: &str) -> Vec<Owned> {
     let is_of_command = |key: &&ObjectKey| {
         let secret = view.state.tables().objects.get(key).filter(|it| it.deleting.is_none());
         let secret = secret.and_then(|secret| serde_json::from_str::<Value>(&secret.json).ok());
-        secret.is_some_and(|secret| secret["metadata"]["labels"][VARIABLES_LABEL] == "true")
+        secret.is_some_and(|secret| secret.label(VARIABLES_LABEL) == Some("true"))
     };
     let owned = view.owned.into_iter().flat_map(|owned| owned.objects());
     owned.filter(is_unused).filter(is_of_command).map(|key| Owned::Object(key.clone())).collect()

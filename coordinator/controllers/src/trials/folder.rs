@@ -2,7 +2,7 @@
 
 use muster_kinds::UnreadableStatus;
 use muster_kinds::experiments::{TrialSpec, trial_folder};
-use muster_model::{GangSpec, ObjectKey, Uid};
+use muster_model::{GangSpec, ObjectKey, ObjectMeta, Uid};
 use muster_tuning::PARENT_LABEL;
 use serde_json::Value;
 
@@ -28,7 +28,7 @@ pub(super) fn attach(
 ) -> Result<(), UnreadableStatus> {
     let Some(path) = path(view)? else { return Ok(()) };
     let manifest = view.manifest()?;
-    let parent = manifest.0["metadata"]["labels"][PARENT_LABEL].as_str();
+    let parent = manifest.0.label(PARENT_LABEL);
     let parent = parent.map(|name| {
         let key = ObjectKey { name: name.to_owned(), ..view.key.clone() };
         // If the parent is gone, the trial must fail rather than start from nothing.

@@ -5,7 +5,7 @@ use muster_kinds::experiments::{
     ExperimentStatus, Observed, Setting, TRIALS, TrialPhase, TrialStatus,
 };
 use muster_kinds::{ResourceStatus, UnreadableStatus};
-use muster_model::ObjectKey;
+use muster_model::{ObjectKey, ObjectMeta};
 use muster_proto::katib as wire;
 use muster_state::State;
 use serde_json::Value;
@@ -192,7 +192,7 @@ fn trial(
     });
     let assignments = assignments.collect();
 
-    let labels = manifest["metadata"]["labels"].as_object().into_iter().flatten();
+    let labels = manifest.labels().iter();
     Some(wire::Trial {
         name: name.to_owned(),
         spec: Some(wire::TrialSpec {

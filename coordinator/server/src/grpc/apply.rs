@@ -6,8 +6,8 @@ use muster_apiserver::{
 };
 use muster_kinds::{Document, Hint, Rejection, Resource, parse_documents};
 use muster_model::{
-    ErrorCode, FieldError, JobKey, JobKind, JobName, Namespace, ObjectKey, Problem, Reason,
-    RequestId, Uid,
+    ErrorCode, FieldError, JobKey, JobKind, JobName, Namespace, ObjectKey, ObjectMeta, Problem,
+    Reason, RequestId, Uid,
 };
 use muster_proto::v1 as wire;
 use muster_proto::v1::applied::Outcome as Applied;
@@ -142,13 +142,12 @@ fn authorize(
     write: &Write,
     document: &Document,
 ) -> Result<(), Status> {
-    let metadata = &document.value["metadata"];
-    let named = metadata["namespace"].as_str().and_then(|name| Namespace::new(name).ok());
+    let named = document.value.namespace().and_then(|name| Namespace::new(name).ok());
     let is_namespaced = write.resource.info().namespaced;
     let namespace = named.as_ref().unwrap_or(&write.namespace);
     let access = AccessRequest {
         resource: write.resource,
-        name: metadata["name"].as_str().unwrap_or_default(),
+        name: document.value.name(),
         subresource: "",
         verb,
         namespace: is_namespaced.then_some(namespace),

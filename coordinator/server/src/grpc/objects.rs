@@ -13,11 +13,11 @@ use muster_controllers::find_manifest;
 use muster_driver::DriverError;
 use muster_kinds::experiments::{EXPERIMENTS, TRIALS};
 use muster_kinds::{Resource, Source};
-use muster_model::ObjectKey;
 use muster_model::finding::JobFinding;
 use muster_model::{
     ErrorCode, JobId, JobKey, JobKind, JobName, Namespace, NodeId, Reason, ReplicaId, RunNumber,
 };
+use muster_model::{ObjectKey, ObjectMeta};
 use muster_proto::v1 as wire;
 use muster_state::State;
 use serde_json::Value;
@@ -125,13 +125,11 @@ impl ObjectType {
 
 /// Converts an object other than a job to its wire form.
 pub(super) fn to_wire(object: &Value) -> wire::Object {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let metadata = &object["metadata"];
     let reference = wire::Ref {
-        kind: text(&object["kind"]),
-        namespace: text(&metadata["namespace"]),
-        name: text(&metadata["name"]),
-        uid: text(&metadata["uid"]),
+        kind: object["kind"].as_str().unwrap_or_default().to_owned(),
+        namespace: object.namespace().unwrap_or_default().to_owned(),
+        name: object.name().to_owned(),
+        uid: object.uid().to_owned(),
     };
     wire::Object { r#ref: Some(reference), json: object.to_string().into(), summary: None }
 }
@@ -156,8 +154,7 @@ pub(super) fn unreadable(error: &impl ToString) -> Status {
 
 /// Returns whether one of the object's owners has the name `job`.
 fn is_owned(object: &Value, job: &str) -> bool {
-    let owners = object["metadata"]["ownerReferences"].as_array();
-    owners.into_iter().flatten().any(|owner| owner["name"] == job)
+    object.owners().any(|owner| owner.name == job)
 }
 
 impl ApiContext {
@@ -247,7 +244,7 @@ impl ApiContext {
             (_, Source::Workloads) => jobs_behind_name(state, Some(namespace.as_str()), &name)
                 .into_iter()
                 .filter_map(|id| workload_object(state, &context.pending_reasons, id))
-                .find(|workload| workload["metadata"]["name"] == name)
+                .find(|workload| workload.name() == name)
                 .map(|workload| to_wire(&workload)),
             (_, Source::Events) => {
                 let jobs = jobs_behind_name(state, Some(namespace.as_str()), &name);
@@ -516,7 +513,6 @@ fn split_list(reply: wire::ListReply) -> Vec<wire::ListReply> {
 fn object_events(state: &State, namespace: &str) -> Vec<wire::Object> {
     let events = state.tables().object_events.iter();
     let events = events.filter_map(|(id, _)| object_event(state, id));
-    let is_wanted =
-        |event: &Value| namespace.is_empty() || event["metadata"]["namespace"] == namespace;
+    let is_wanted = |event: &Value| namespace.is_empty() || event.namespace() == Some(namespace);
     events.filter(is_wanted).map(|event| to_wire(&event)).collect()
 }

@@ -7,7 +7,10 @@ use muster_apiserver::{job_ref, jobs_behind_name, object_key};
 use muster_controllers::{ended_at, job_manifest, outline_error};
 use muster_driver::Clock;
 use muster_kinds::Resource;
-use muster_model::{JobId, JobKey, JobPhase, Namespace, RunNumber, Timestamp};
+use muster_model::{
+    JobId, JobKey, JobPhase, Namespace, ObjectMeta, RunNumber, StatusCondition, StatusConditions,
+    Timestamp,
+};
 use muster_proto::v1 as wire;
 use muster_state::{Job, Object, Owned, State};
 use serde_json::Value;
@@ -131,8 +134,7 @@ impl<'r> Selection<'r> {
             return true;
         }
         let object: Value = serde_json::from_slice(&item.json).unwrap_or_default();
-        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-        let key = object_key(resource, text("namespace"), text("name"));
+        let key = object_key(resource, object.namespace().unwrap_or_default(), object.name());
         let stored = state.tables().objects.get(&key);
         let summary = item.summary.as_ref().filter(|summary| summary.completed_ms > 0);
         let ended = summary.map(|summary| Timestamp(summary.completed_ms));
@@ -141,10 +143,10 @@ impl<'r> Selection<'r> {
         (outline_error(&object).is_none() || selector.is_empty())
             && self.labels.matches(&object)
             && (alias.is_empty()
-                || text("uid") == alias
+                || object.uid() == alias
                 || object["spec"]["displayName"] == **alias)
             && self.matches_progress(phase_of(&object), ended)
-            && !(*skip_owned && object["metadata"]["ownerReferences"][0].is_object())
+            && !(*skip_owned && object.owner().is_some())
     }
 }
 
@@ -176,9 +178,9 @@ pub(super) fn runs(
 /// Returns an object's phase: that of a pod or a run, or else its last condition, as in Katib.
 fn phase_of(object: &Value) -> &str {
     let status = &object["status"];
-    let last_condition = status["conditions"].as_array().and_then(|conditions| conditions.last());
+    let last_condition = StatusConditions::of(object).iter().next_back();
     let phase = status["phase"].as_str().or_else(|| status["state"].as_str());
-    phase.or_else(|| last_condition?["type"].as_str()).unwrap_or_default()
+    phase.or(last_condition.map(StatusCondition::kind)).unwrap_or_default()
 }
 
 /// Returns only the reference to a job.

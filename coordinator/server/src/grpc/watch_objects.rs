@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use muster_apiserver::{CachedObject, ObjectUpdate, ObjectWatch, status_of};
 use muster_kinds::Resource;
+use muster_model::{MetaField, ObjectMeta};
 use muster_proto::v1 as wire;
 use muster_proto::v1::watch_event::Type;
 use serde_json::{Value, json};
@@ -247,9 +248,7 @@ fn is_about(event: &wire::Object, uid: &str) -> Result<bool, Status> {
 
 fn without_version(json: &[u8]) -> serde_json::Result<Value> {
     let mut object: Value = serde_json::from_slice(json)?;
-    if let Some(version) = object.pointer_mut("/metadata/resourceVersion") {
-        version.take();
-    }
+    object.remove_meta(MetaField::ResourceVersion);
     Ok(object)
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_model::annotations::{PER_NODE, ValueType};
 use muster_model::data::{ClaimProblem, ClaimWait};
-use muster_model::{NodeFacts, NodeId, NodeRules, ObjectKey, RoleSpec, SourceKind};
+use muster_model::{NodeFacts, NodeId, NodeRules, ObjectKey, ObjectMeta, RoleSpec, SourceKind};
 use serde_json::Value;
 
 use super::{DataKey, DataPhase, DataRecord, DataRole, Place};
@@ -255,7 +255,7 @@ impl State {
         };
         // The copies of an unreadable claim are neither merged nor replaced.
         let Ok(manifest) = object.manifest::<Value>(name) else { return true };
-        let value = manifest["metadata"]["annotations"][PER_NODE].as_str().unwrap_or_default();
+        let value = manifest.annotation(PER_NODE).unwrap_or_default();
         ValueType::Flag.canonical(value).is_ok_and(|value| value == "true")
     }
 

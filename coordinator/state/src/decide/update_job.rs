@@ -4,7 +4,7 @@
 use muster_model::annotations::RESUME;
 use muster_model::steps::REFRESH_PREFIX;
 use muster_model::{
-    GangPhase, GangSpec, JobId, JobPhase, RankSet, Reason, RunPolicy, SchedulingPolicy,
+    GangPhase, GangSpec, JobId, JobPhase, ObjectMeta, RankSet, Reason, RunPolicy, SchedulingPolicy,
 };
 use serde_json::Value;
 
@@ -123,7 +123,7 @@ fn asks_for_refresh(update: &UpdateJob) -> Result<bool, Reason> {
         return Ok(false);
     }
     let manifest: Value = parse(&update.manifest, &update.key)?;
-    let request = manifest["metadata"]["annotations"][RESUME].as_str();
+    let request = manifest.annotation(RESUME);
     Ok(request.is_some_and(|request| request.starts_with(REFRESH_PREFIX)))
 }
 

@@ -1,6 +1,6 @@
 //! Dependencies of jobs on experiments and pipeline runs.
 
-use muster_model::{Dependency, DependencyState, JobName, Namespace, ObjectKey};
+use muster_model::{Dependency, DependencyState, JobName, Namespace, ObjectKey, StatusConditions};
 use serde_json::Value;
 
 use super::{known_states, refresh};
@@ -37,13 +37,10 @@ fn outcome_of_experiment(status: &str) -> DependencyState {
     let Ok(status) = serde_json::from_str::<Value>(status) else {
         return DependencyState::Unfinished;
     };
-    let holds = |kind: &str| {
-        let mut conditions = status["conditions"].as_array().into_iter().flatten();
-        conditions.any(|condition| condition["type"] == kind && condition["status"] == "True")
-    };
-    if holds("Succeeded") {
+    let conditions = StatusConditions::of_status(&status);
+    if conditions.holds("Succeeded") {
         DependencyState::Succeeded
-    } else if holds("Failed") {
+    } else if conditions.holds("Failed") {
         DependencyState::Failed
     } else {
         DependencyState::Unfinished

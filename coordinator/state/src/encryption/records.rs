@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use muster_model::{Content, JobId, ObjectKey, Reason, SourceKind, UnreadableManifest};
+use muster_model::{
+    Content, JobId, MetaField, ObjectKey, ObjectMeta, Reason, SourceKind, UnreadableManifest,
+};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
@@ -84,8 +86,8 @@ impl Keys {
 /// Returns what is stored of a Secret in plain text. Annotations are left out, because `kubectl
 /// apply` and other tools keep a copy of the whole Secret in one.
 fn outline_of(secret: &Value) -> String {
-    let mut metadata = secret["metadata"].as_object().cloned().unwrap_or_default();
-    metadata.shift_remove("annotations");
+    let mut metadata = secret.metadata().as_object().cloned().unwrap_or_default();
+    metadata.shift_remove(MetaField::Annotations.key());
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata}).to_string()
 }
 
@@ -149,7 +151,10 @@ pub(crate) fn decrypt_object(keys: &Keys, name: &ObjectKey, stored: &Arc<Object>
         Some(plain) => with_metadata(&plain, &ciphertext.outline, name).unwrap_or(plain),
         None => match parse(&ciphertext.outline, name) {
             Ok(mut shown) => {
-                shown["metadata"]["annotations"] = json!({MISSING_KEY_ANNOTATION: ciphertext.key});
+                shown.set_meta(
+                    MetaField::Annotations,
+                    json!({MISSING_KEY_ANNOTATION: ciphertext.key}),
+                );
                 shown["type"] = UNREADABLE_TYPE.into();
                 shown.to_string()
             }
@@ -167,10 +172,10 @@ fn with_metadata(plain: &str, outline: &str, name: &ObjectKey) -> Option<String>
         return None;
     }
 
-    let annotations = secret["metadata"].get("annotations").cloned();
-    secret["metadata"] = parse(outline, name).ok()?["metadata"].take();
+    let annotations = secret.remove_meta(MetaField::Annotations);
+    *secret.metadata_mut() = parse(outline, name).ok()?.metadata_mut().take();
     if let Some(annotations) = annotations {
-        secret["metadata"]["annotations"] = annotations;
+        secret.set_meta(MetaField::Annotations, annotations);
     }
     Some(secret.to_string())
 }

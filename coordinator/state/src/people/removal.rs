@@ -1,7 +1,7 @@
 //! Removes a person from everything that gives their name a right.
 
 use muster_model::annotations::ALLOWED_USERS;
-use muster_model::{OPERATOR_USER, ObjectKey, PersonFault, PersonName, Reason};
+use muster_model::{OPERATOR_USER, ObjectKey, ObjectMeta, PersonFault, PersonName, Reason};
 use serde_json::{Value, json};
 
 use super::commands::new_record;
@@ -158,7 +158,7 @@ fn replace_owner(profile: &mut Value, name: &str) {
 }
 
 fn disallow(class: &mut Value, name: &str) {
-    let Some(list) = class["metadata"]["annotations"][ALLOWED_USERS].as_str() else { return };
+    let Some(list) = class.annotation(ALLOWED_USERS) else { return };
     let mut users: Vec<&str> = list.split(',').map(str::trim).collect();
     if !users.contains(&name) {
         return;
@@ -168,7 +168,7 @@ fn disallow(class: &mut Value, name: &str) {
     if users.is_empty() {
         users.push(OPERATOR_USER);
     }
-    class["metadata"]["annotations"][ALLOWED_USERS] = users.join(",").into();
+    class.set_annotation(ALLOWED_USERS, users.join(","));
 }
 
 fn suspend(recurring_run: &mut Value) {

@@ -15,7 +15,7 @@ use muster_model::observation::Observation;
 use muster_model::run_record::{Code, LeftOut, THREADS_VARIABLE};
 use muster_model::run_summary::REPEATS;
 use muster_model::secrets::{asterisks, value_without_secrets};
-use muster_model::{EnvVar, JobId, JobKey, JobName, Namespace};
+use muster_model::{EnvVar, JobId, JobKey, JobName, Namespace, ObjectMeta};
 use muster_state::{Job, Owned, State};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -109,7 +109,7 @@ fn original_of<'s>(state: &'s State, job: &Job) -> Option<&'s Job> {
         return None;
     }
     let manifest: Value = job.manifest.parse().ok()?;
-    let name = JobName::for_lookup(manifest["metadata"]["annotations"][REPEATS].as_str()?).ok()?;
+    let name = JobName::for_lookup(manifest.annotation(REPEATS)?).ok()?;
     state.job(state.job_id(&JobKey { name, ..job.key.clone() })?)
 }
 

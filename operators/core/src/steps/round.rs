@@ -214,7 +214,7 @@ impl<'a> Round<'a> {
                 Action::Record(ledger) if position == 0 => self.ledger.set_step(name, *ledger),
                 Action::Record(ledger) => self.late_ledgers.push((gang, *ledger)),
                 Action::WriteStatus { status, .. } => {
-                    let message = waiting_condition(&status).and_then(|it| it["message"].as_str());
+                    let message = waiting_condition(&status).map(|it| it.message());
                     self.obstacle = self.obstacle.take().or(message.map(str::to_owned));
                 }
                 Action::Announce { condition: ConditionType::Restarting, .. } => {

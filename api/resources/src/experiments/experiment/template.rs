@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_apimachinery::ResourceInfo;
-use muster_model::FieldPath;
+use muster_model::{FieldPath, MetaField, ObjectMeta};
 use serde_json::Value;
 
 use crate::admission::{AdmitContext, AdmitJob, Admitted};
@@ -190,12 +190,11 @@ fn check_job(
 ) {
     let spec = experiment.field("spec");
     let path = spec.field("trialTemplate").field("trialSpec").path().clone();
-    let metadata = &template["metadata"];
-    for field in ["name", "namespace"] {
-        if metadata[field].as_str().is_some_and(|text| !text.is_empty()) {
+    for field in [MetaField::Name, MetaField::Namespace] {
+        if template.meta(field).as_str().is_some_and(|text| !text.is_empty()) {
             let advice =
                 "metadata.name and metadata.namespace in spec.trialTemplate must be omitted";
-            findings.forbidden(&path.field("metadata").field(field), advice);
+            findings.forbidden(&path.field("metadata").field(field.key()), advice);
         }
     }
 

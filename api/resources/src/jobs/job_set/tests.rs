@@ -1,4 +1,5 @@
 use muster_model::Rank;
+use serde_json::json;
 
 use super::*;
 use crate::replica_labels;

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 
 use muster_apimachinery::Column;
 use muster_model::{
-    ArrayPolicy, Condition, ConditionType, GangSpec, JobKey, Millis, Naming, Rendezvous,
-    RestartPolicy, RoleIndex, SuccessRule, Template, Variable,
+    ArrayPolicy, Condition, ConditionStatus, ConditionType, GangSpec, JobKey, Millis, Naming,
+    Rendezvous, RestartPolicy, RoleIndex, SuccessRule, Template, Variable,
 };
 use serde_json::{Map, Value, json};
 
@@ -25,7 +25,7 @@ use crate::jobs::plain::defaults;
 use crate::jobs::replica::Replica;
 use crate::jobs::roles::{self, MAX_REPLICAS, Plan, ReplicaSpec};
 use crate::jobs::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
-use crate::jobs::status::{JobView, RoleCounts, condition_status, insert_conditions, insert_times};
+use crate::jobs::status::{JobView, RoleCounts, insert_conditions, insert_times};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::rfc3339::rfc3339;
@@ -340,7 +340,7 @@ fn condition(condition: &Condition) -> Option<Value> {
     };
     Some(json!({
         "type": kind,
-        "status": condition_status(condition),
+        "status": ConditionStatus::from(condition.status),
         "reason": reason,
         "message": condition.message,
         "lastProbeTime": rfc3339(condition.updated),

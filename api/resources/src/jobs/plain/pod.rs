@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use muster_apimachinery::{Column, Subresource, Verb};
 use muster_model::annotations::{Scope, canonical};
 use muster_model::{
-    ConditionType, GangSpec, JobKey, Millis, Naming, Rendezvous, RestartPolicy, RoleIndex,
-    RunPolicy, SchedulingPolicy, SuccessRule,
+    ConditionStatus, ConditionType, GangSpec, JobKey, Millis, Naming, Rendezvous, RestartPolicy,
+    RoleIndex, RunPolicy, SchedulingPolicy, SuccessRule,
 };
 use serde_json::{Map, Value, json};
 
@@ -182,9 +182,8 @@ fn status(job: &JobView<'_>) -> Map<String, Value> {
     }
     insert_times(&mut status, [("startTime", job.started)]);
     if let Some(ready) = job.ready {
-        let condition_status = if ready { "True" } else { "False" };
         let conditions = ["ContainersReady", "Ready"]
-            .map(|kind| json!({"type": kind, "status": condition_status}));
+            .map(|kind| json!({"type": kind, "status": ConditionStatus::from(ready)}));
         status.insert("conditions".into(), conditions.to_vec().into());
     }
     status

@@ -1,12 +1,11 @@
 //! The status of a RayJob, with the fields that KubeRay writes.
 
 use muster_apimachinery::Column;
-use muster_model::{Condition, ConditionType};
+use muster_model::{Condition, ConditionType, condition_json};
 use serde_json::{Map, Value, json};
 
 use super::HEAD;
-use crate::jobs::status::{JobView, condition_status, insert_conditions, insert_times};
-use crate::parse::rfc3339::rfc3339;
+use crate::jobs::status::{JobView, insert_conditions, insert_times};
 
 pub(super) const COLUMNS: &[Column] = &[
     Column::NAME,
@@ -88,11 +87,6 @@ fn cluster_status(job: &JobView<'_>) -> Value {
 }
 
 fn show_condition(condition: &Condition) -> Value {
-    json!({
-        "type": condition.kind.as_str(),
-        "status": condition_status(condition),
-        "reason": condition.reason,
-        "message": condition.message,
-        "lastTransitionTime": rfc3339(condition.transitioned),
-    })
+    let Condition { kind, status, reason, message, transitioned, .. } = condition;
+    condition_json(kind.as_str(), *status, reason, message, *transitioned)
 }

@@ -3,6 +3,7 @@
 //! Parsing is lenient: unreadable values count as absent. Pod templates are validated like any
 //! other once all patches are applied.
 
+use muster_model::ObjectMeta;
 use serde_json::{Value, json};
 
 use super::claims;
@@ -101,8 +102,7 @@ impl Blueprint {
             nodes: ml["numNodes"].as_i64().unwrap_or(1),
             success_role: success_role.map(str::to_owned),
             job_set: set.clone(),
-            is_deprecated: runtime["metadata"]["labels"]["trainer.kubeflow.org/support"]
-                == "deprecated",
+            is_deprecated: runtime.label("trainer.kubeflow.org/support") == Some("deprecated"),
             claims: claims::names(&set["volumeClaimPolicies"]),
         };
         // Without an ML policy, the template determines the number of nodes.
@@ -155,7 +155,7 @@ fn step(replicated: &Value) -> Step {
     let job = &replicated["template"];
     let after = replicated["dependsOn"].as_array().into_iter().flatten();
     let after = after.filter(|dependency| dependency["status"] == "Complete");
-    let ancestor = job["metadata"]["labels"][STEP].as_str().unwrap_or_default();
+    let ancestor = job.label(STEP).unwrap_or_default();
     let pods = job["spec"]["parallelism"].as_i64().unwrap_or(1);
     // A job with a step label always has one replica.
     let jobs = if ancestor.is_empty() { replicated["replicas"].as_i64().unwrap_or(1) } else { 1 };

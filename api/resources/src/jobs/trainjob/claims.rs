@@ -5,7 +5,7 @@
 //! mounts one of that name. Here the pods have the volume, and the directory of the claim is made
 //! when it is needed.
 
-use muster_model::{PodSpec, VolumeSource};
+use muster_model::{ObjectMeta, PodSpec, VolumeSource};
 use serde_json::{Value, json};
 
 use super::blueprint::Blueprint;
@@ -17,9 +17,7 @@ pub(crate) fn names(policies: &Value) -> Vec<String> {
     let shared = policies
         .filter(|policy| policy["targetReplicatedJobs"].as_array().is_none_or(Vec::is_empty));
     let templates = shared.filter_map(|policy| policy["templates"].as_array()).flatten();
-    templates
-        .filter_map(|template| template["metadata"]["name"].as_str().map(str::to_owned))
-        .collect()
+    templates.filter_map(|template| template.given_name().map(str::to_owned)).collect()
 }
 
 /// Returns the name that JobSet gives to a template's claim.

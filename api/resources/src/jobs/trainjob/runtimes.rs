@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use muster_model::Namespace;
+use muster_model::{Namespace, ObjectMeta};
 use serde_json::Value;
 
 use crate::parse::document::parse_documents;
@@ -94,11 +94,10 @@ impl Runtimes {
 }
 
 fn keyed(manifest: Value) -> Option<(Key, Value)> {
-    let text = |pointer: &str| manifest.pointer(pointer).and_then(Value::as_str);
-    let name = text("/metadata/name")?.to_owned();
-    let namespace = match text("/kind")? {
+    let name = manifest.given_name()?.to_owned();
+    let namespace = match manifest["kind"].as_str()? {
         CLUSTER => None,
-        NAMESPACED => Some(text("/metadata/namespace").unwrap_or("default").to_owned()),
+        NAMESPACED => Some(manifest.namespace().unwrap_or("default").to_owned()),
         _ => return None,
     };
     Some(((namespace, name), manifest))

@@ -1,12 +1,11 @@
 //! The status of a TrainJob: the conditions that upstream has, which are fewer than those of the v1
 //! kinds, and the state of the jobs of its runtime.
 
-use muster_model::{Condition, ConditionType};
-use serde_json::{Map, Value, json};
+use muster_model::{Condition, ConditionType, condition_json};
+use serde_json::{Map, Value};
 
-use crate::jobs::status::{JobView, RoleCounts, condition_status, insert_conditions};
+use crate::jobs::status::{JobView, RoleCounts, insert_conditions};
 use crate::jobs::steps::{self, Activity, StepState};
-use crate::parse::rfc3339::rfc3339;
 
 /// Builds the `TrainJobStatus`.
 pub(super) fn show(job: &JobView<'_>) -> Map<String, Value> {
@@ -41,13 +40,7 @@ fn condition(condition: &Condition) -> Option<Value> {
         | ConditionType::Restarting
         | ConditionType::Suspended => return None,
     };
-    Some(json!({
-        "type": kind,
-        "status": condition_status(condition),
-        "reason": reason,
-        "message": message,
-        "lastTransitionTime": rfc3339(condition.transitioned),
-    }))
+    Some(condition_json(kind, condition.status, reason, message, condition.transitioned))
 }
 
 /// Returns the status of a job of the runtime that is a role of the gang.

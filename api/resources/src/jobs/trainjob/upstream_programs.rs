@@ -1,7 +1,7 @@
 //! What a TrainJob needs so that programs written for upstream's images run without them.
 
 use muster_model::annotations::PACKAGES;
-use muster_model::{Template, Variable};
+use muster_model::{ObjectMeta, Template, Variable};
 use serde_json::Value;
 
 use super::Runtimes;
@@ -23,13 +23,13 @@ const MPI_HOME: &str = "/home/mpiuser";
 
 /// Keeps the framework of a built-in runtime available to a job that names another image.
 pub(super) fn keep_framework(job: &Job<'_>, runtime: &Value, blueprint: &mut Blueprint) {
-    let framework = FRAMEWORKS.iter().find(|(name, _)| runtime["metadata"]["name"] == *name);
+    let framework = FRAMEWORKS.iter().find(|(name, _)| runtime.name() == *name);
     if let Some((_, packages)) = framework
         && job.spec.field("trainer").field("image").nonempty().is_some()
         && Runtimes::shipped().iter().any(|shipped| shipped == runtime)
     {
         for step in blueprint.steps.iter_mut().filter(|it| [NODE, LAUNCHER].contains(&&*it.name)) {
-            step.job["template"]["metadata"]["annotations"][PACKAGES] = (*packages).into();
+            step.job["template"].set_annotation(PACKAGES, *packages);
         }
     }
 }

@@ -7,6 +7,7 @@ use muster_client::Client;
 use muster_kinds::{Resource, parse_documents};
 use muster_launch::shell::shell_line;
 use muster_model::annotations::{FOLDER, Folder, JobOptions, PACKAGES, WORKSPACE, Workspace};
+use muster_model::{MetaField, ObjectMeta};
 use muster_shim::names_file_in;
 use serde_json::Value;
 
@@ -183,10 +184,9 @@ impl<'a> Submission<'a> {
     /// Returns whether the object of a document exists. If it `needs_files`, says that it keeps
     /// those that it has.
     async fn exists(&self, document: &Value, needs_files: bool) -> Result<bool, Failure> {
-        let metadata = &document["metadata"];
         let Ok(resource) = Resource::of_manifest(document) else { return Ok(false) };
-        let Some(name) = metadata["name"].as_str() else { return Ok(false) };
-        let namespace = metadata["namespace"].as_str().unwrap_or(&self.global.namespace);
+        let Some(name) = document.given_name() else { return Ok(false) };
+        let namespace = document.namespace().unwrap_or(&self.global.namespace);
         let request = get_request(&resource.info().qualified(), namespace, name);
         let object = match self.client.get(request).await {
             Ok(object) => objects::parse(&object)?,
@@ -244,12 +244,11 @@ impl<'a> Submission<'a> {
 
 /// Returns false if the metadata is malformed, which the submission reports.
 pub(crate) fn annotate(document: &mut Value, key: &str, value: String) -> bool {
-    let Some(Value::Object(metadata)) = document.get_mut("metadata") else { return false };
-    let annotations = metadata.entry("annotations").or_insert(Value::Null);
-    if !annotations.is_null() && !annotations.is_object() {
+    let annotations = document.meta(MetaField::Annotations);
+    if !document.metadata().is_object() || !(annotations.is_null() || annotations.is_object()) {
         return false;
     }
-    annotations[key] = value.into();
+    document.set_annotation(key, value);
     true
 }
 

@@ -9,6 +9,7 @@ use futures_util::Stream;
 use muster_client::{Client, api};
 use muster_folders::outputs::StagingDirectory;
 use muster_folders::tree::chunks::{Bytes, read_stream};
+use muster_model::StatusConditions;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
@@ -44,10 +45,7 @@ impl<'a> Archives<'a> {
         }
 
         let summary = object.summary.unwrap_or_default();
-        let has_condition = |kind: &str| {
-            let mut conditions = manifest["status"]["conditions"].as_array().into_iter().flatten();
-            conditions.any(|condition| condition["type"] == kind)
-        };
+        let has_condition = |kind: &str| StatusConditions::of(&manifest).find(kind).is_some();
 
         // Only the kinds that have the condition Created also have Running.
         let has_started =

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use muster_client::{Client, api};
 use muster_kinds::ResourceStatus as _;
 use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, ObjectMeta};
 use serde_json::Value;
 
 use super::Budget;
@@ -85,7 +85,7 @@ fn apply(experiment: &mut Value, verb: Verb) -> Result<bool, Failure> {
         Verb::Suspend | Verb::Resume => !is_stopped && !status.is_completed(),
     };
     if !is_possible && verb == Verb::Stop {
-        let name = experiment["metadata"]["name"].as_str().unwrap_or_default();
+        let name = experiment.name();
         let message = format!("{name} has already ended; {}", results_advice(name));
         return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
     }
@@ -100,7 +100,7 @@ fn apply(experiment: &mut Value, verb: Verb) -> Result<bool, Failure> {
 
 /// Says that an experiment has ended, and whether it can continue.
 fn ended(experiment: &Value, status: &ExperimentStatus) -> Failure {
-    let name = experiment["metadata"]["name"].as_str().unwrap_or_default();
+    let name = experiment.name();
     let spec = &experiment["spec"];
     let message = if spec["terminate"] == true {
         format!("{name} was stopped, and cannot continue; {}", results_advice(name))

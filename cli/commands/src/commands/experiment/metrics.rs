@@ -1,6 +1,7 @@
 //! Shows the metrics of a trial in a terminal.
 
 use muster_client::{Client, api};
+use muster_model::ObjectMeta;
 use muster_state::is_of_last_attempt;
 use serde_json::Value;
 
@@ -10,8 +11,8 @@ use crate::output::{TextTable, line, print_rows};
 
 /// Prints the metrics of a trial, each with its curve.
 pub(crate) async fn show(client: &Client, trial: &Value) -> Result<(), Failure> {
-    let text = |name: &str| trial["metadata"][name].as_str().unwrap_or_default();
-    let measured = client.metrics(text("namespace"), text("name")).await?.metrics;
+    let namespace = trial.namespace().unwrap_or_default();
+    let measured = client.metrics(namespace, trial.name()).await?.metrics;
     if measured.is_empty() {
         return Ok(());
     }

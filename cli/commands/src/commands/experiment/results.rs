@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use muster_client::{Client, api};
 use muster_controllers::ExperimentResults;
+use muster_model::ObjectMeta;
 use serde_json::Value;
 
 use crate::cluster::objects::parse_all;
@@ -23,18 +24,15 @@ impl Deref for Results {
 impl Results {
     /// Fetches the trials of an experiment.
     pub(crate) async fn fetch(client: &Client, experiment: &Value) -> Result<Self, Failure> {
-        let text = |name: &str| experiment["metadata"][name].as_str().unwrap_or_default();
         let request = api::ListRequest {
             kind: "trials".into(),
-            namespace: text("namespace").into(),
-            selector: format!("katib.kubeflow.org/experiment={}", text("name")),
+            namespace: experiment.namespace().unwrap_or_default().into(),
+            selector: format!("katib.kubeflow.org/experiment={}", experiment.name()),
             ..api::ListRequest::default()
         };
         let mut trials = parse_all(&client.list(request).await?.items)?;
         // The trials of an earlier experiment of this name may not have been deleted yet.
-        trials.retain(|trial| {
-            trial["metadata"]["ownerReferences"][0]["uid"] == experiment["metadata"]["uid"]
-        });
+        trials.retain(|trial| trial.owner().is_some_and(|owner| owner.uid == experiment.uid()));
         Ok(Self(ExperimentResults::read(experiment, trials)?))
     }
 }

@@ -8,8 +8,8 @@ use muster_client::{Client, Error as ClientError};
 use muster_controllers::Runs;
 use muster_environments::PythonMinor;
 use muster_kinds::pipelines::{Package, porting_warnings};
-use muster_model::ErrorCode;
 use muster_model::annotations::RUNTIME;
+use muster_model::{ErrorCode, ObjectMeta};
 use muster_pipelines::{
     CREATE_CLAIM_IMAGE, Parameters, Pipeline, Platform, PodSettings, in_bucket,
 };
@@ -263,7 +263,8 @@ fn required_objects(settings: &PodSettings) -> Vec<(&'static str, &str)> {
 fn old_python_warning(container: &Value, settings: &PodSettings) -> Option<String> {
     let tag = container["image"].as_str()?.strip_prefix("python:")?;
     let version = PythonMinor::parse(tag.split('-').next()?)?;
-    if version >= PythonMinor::OLDEST || settings.metadata["annotations"][RUNTIME] == "container" {
+    if version >= PythonMinor::OLDEST || settings.metadata.annotation(RUNTIME) == Some("container")
+    {
         return None;
     }
     Some(format!(

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use muster_client::{Client, api};
 use muster_kinds::pipelines::RunState;
+use muster_model::{Metadata, ObjectMeta};
 use muster_pipelines::TaskState;
 use serde_json::Value;
 
@@ -42,7 +43,9 @@ pub(super) async fn run(global: &Global, args: Get) -> Result<ExitCode, Failure>
         return Ok(ExitCode::SUCCESS);
     }
 
-    runs.sort_by(|(a, _), (b, _)| a.text("creationTimestamp").cmp(b.text("creationTimestamp")));
+    runs.sort_by(|(a, _), (b, _)| {
+        a.metadata.creation_timestamp().cmp(&b.metadata.creation_timestamp())
+    });
     let (listed, runs): (Vec<Listed>, Vec<api::Object>) = runs.into_iter().unzip();
     let options = TableOptions { namespaces: args.all_namespaces, ..TableOptions::of(format) };
     let mut table = table_of(&runs, options)?;
@@ -70,7 +73,7 @@ pub(super) async fn run(global: &Global, args: Get) -> Result<ExitCode, Failure>
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
 struct Listed {
-    metadata: Value,
+    metadata: Metadata,
     spec: ListedSpec,
     status: Value,
 }
@@ -86,18 +89,15 @@ impl Listed {
     /// name of a scheduled run only repeats the schedule and the time.
     fn hidden_display_name(&self) -> Option<&str> {
         let display_name = self.spec.display_name.as_deref()?;
-        let is_scheduled = self.metadata["ownerReferences"][0]["kind"] == "RecurringRun";
-        (!is_scheduled && !self.text("name").starts_with(display_name)).then_some(display_name)
-    }
-
-    fn text(&self, field: &str) -> &str {
-        self.metadata[field].as_str().unwrap_or_default()
+        let is_scheduled = self.metadata.owner().is_some_and(|owner| owner.kind == "RecurringRun");
+        (!is_scheduled && !self.metadata.name().starts_with(display_name)).then_some(display_name)
     }
 }
 
 /// Says why a run waits, or else which of its steps are running.
 async fn activity(client: &Client, run: &Listed) -> Option<String> {
-    let stream = client.follow_pipeline_run(run.text("namespace"), run.text("name"), true).await;
+    let namespace = run.metadata.namespace().unwrap_or_default();
+    let stream = client.follow_pipeline_run(namespace, run.metadata.name(), true).await;
     let progress = stream.ok()?.next().await.ok()??;
     let is_running =
         |task: &&api::PipelineTask| TaskState::named(&task.state) == Some(TaskState::Running);

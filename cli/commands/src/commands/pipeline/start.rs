@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use muster_client::{Client, api};
 use muster_kinds::pipelines::{Package, RunSpec};
 use muster_kinds::{QUEUE_LABEL, parse_documents};
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, Metadata, ObjectMeta};
 use muster_pipelines::{Pipeline, Problem, read_value};
 use serde_json::{Map, Value, json};
 
@@ -147,9 +147,10 @@ pub(super) fn run_spec(
 }
 
 /// Adds the label of `--queue`, which runs and steps inherit.
-pub(super) fn with_queue(mut metadata: Value, args: &PipelineFile) -> Value {
+pub(super) fn with_queue(metadata: Value, args: &PipelineFile) -> Metadata {
+    let mut metadata = Metadata(metadata);
     if let Some(queue) = &args.queue {
-        metadata["labels"][QUEUE_LABEL] = queue.as_str().into();
+        metadata.set_label(QUEUE_LABEL, queue.as_str());
     }
     metadata
 }

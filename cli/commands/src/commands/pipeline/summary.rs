@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_client::{Client, api};
 use muster_kinds::pipelines::{RunSpec, RunStatus};
 use muster_kinds::{ResourceStatus, timestamp};
+use muster_model::ObjectMeta;
 use muster_pipelines::Pipeline;
 use muster_web::comparison::{Comparison, Section};
 use serde::{Deserialize as _, Serialize};
@@ -50,11 +51,10 @@ struct Summary {
 
 impl Summary {
     fn new(object: &Value, progress: &api::PipelineRunProgress) -> Result<Self, Failure> {
-        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
         let spec = RunSpec::deserialize(&object["spec"]).map_err(crate::json::invalid)?;
         let status = RunStatus::of(object)?;
-        let created = text("creationTimestamp");
-        let given = spec.expanded_parameters(&text("uid"), timestamp(&created).unwrap_or_default());
+        let created = object.creation_timestamp().unwrap_or_default().to_owned();
+        let given = spec.expanded_parameters(object.uid(), timestamp(&created).unwrap_or_default());
         let pipeline = Pipeline::read(&spec.pipeline_spec).ok();
         let parameters = pipeline.as_ref().and_then(|found| found.parameters(&given).ok());
         let mut parameters: Values = parameters.unwrap_or_default();
@@ -65,7 +65,7 @@ impl Summary {
         let lineage = lineage_of(progress)?;
         let metrics = lineage.metrics().into_iter().map(|(name, value)| (name, value.clone()));
         Ok(Self {
-            run: text("name"),
+            run: object.name().to_owned(),
             pipeline: (pipeline.as_ref())
                 .map_or_else(String::new, |pipeline| pipeline.spec().pipeline_info.name.clone()),
             state: progress.state.clone(),
@@ -115,7 +115,7 @@ pub(crate) async fn describe(
     global: &Global,
     object: &Value,
 ) -> Result<(), Failure> {
-    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    let name = object.name();
     let progress = progress(client, global, name).await?;
     let summary = Summary::new(object, &progress)?;
     print_field("Pipeline:", &summary.pipeline);

@@ -7,7 +7,7 @@ use muster_kfp_api::{
     MAX_NAME_CHARS, NewVersion, next_version_name, object_name, pipeline_manifest,
 };
 use muster_kinds::pipelines::{Package, VERSIONS};
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, ObjectMeta};
 use muster_pipelines::Pipeline;
 use serde_json::{Value, json};
 
@@ -138,9 +138,7 @@ pub(super) async fn download(global: &Global, reference: &str) -> Result<Vec<u8>
     let matching = versions.iter().filter(|it| wanted.is_empty() || version_name(it) == wanted);
     let newest = matching.max_by_key(|&version| {
         // Creation times are in whole seconds.
-        let metadata = &version["metadata"];
-        let order = metadata["resourceVersion"].as_str().and_then(|it| it.parse::<u64>().ok());
-        (metadata["creationTimestamp"].as_str(), order)
+        (version.creation_timestamp(), version.resource_version().parse::<u64>().ok())
     });
     let Some(version) = newest else {
         let names: Vec<&str> = versions.iter().map(version_name).collect();

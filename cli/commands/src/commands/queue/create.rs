@@ -4,14 +4,14 @@ use std::process::ExitCode;
 
 use muster_client::{Client, api};
 use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, Team};
-use muster_model::Namespace;
 use muster_model::queues::DEFAULT_QUEUE;
+use muster_model::{MetaField, Namespace, ObjectMeta};
 use serde_json::{Value, json};
 
 use super::args::NamedQueue;
 use super::options::Gpus;
 use super::report::{print_results, result};
-use super::resources::{metadata, objects};
+use super::resources::objects;
 use super::update::{Draft, subject, update};
 use crate::args::{Format, Global};
 use crate::cluster::objects::{find, parse, request, write};
@@ -44,11 +44,11 @@ pub(super) async fn create(
 
     let client = connect(global)?;
     let locals = objects(&client, LOCAL_QUEUES, namespace).await?;
-    let default = locals.iter().find(|local| metadata(local, "name") == DEFAULT_QUEUE);
+    let default = locals.iter().find(|local| local.name() == DEFAULT_QUEUE);
     let has_other_default = default.is_some_and(|local| local["spec"]["clusterQueue"] != name);
     let mut local_queue = team.local_queue();
     if has_other_default {
-        local_queue["metadata"]["name"] = name.into();
+        local_queue.set_meta(MetaField::Name, name);
     }
 
     let mut applied = Vec::new();
@@ -61,16 +61,14 @@ pub(super) async fn create(
         manifests = new_queue(Some(&client), team, args).await?;
     }
     // Applying an existing LocalQueue would remove its annotations and its owner.
-    let is_stored = |local: &Value| {
-        metadata(local, "name") == metadata(&local_queue, "name")
-            && local["spec"]["clusterQueue"] == name
-    };
+    let is_stored =
+        |local: &Value| local.name() == local_queue.name() && local["spec"]["clusterQueue"] == name;
     let mut unchanged = None;
     if locals.iter().any(is_stored) {
         unchanged = Some(api::Ref {
             kind: "LocalQueue".into(),
             namespace: namespace.into(),
-            name: metadata(&local_queue, "name").into(),
+            name: local_queue.name().into(),
             ..api::Ref::default()
         });
     } else {

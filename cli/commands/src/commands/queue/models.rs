@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use muster_client::Client;
 use muster_kinds::queues::{FLAVORS, ModelQuota, Team};
 use muster_model::queues::FlavorName;
-use muster_model::{GpuVendor, names_gpu_model};
+use muster_model::{GpuVendor, MetaField, ObjectMeta, names_gpu_model};
 use serde_json::Value;
 
 use super::options::NamedModel;
-use super::resources::{flavor_names, metadata, objects};
+use super::resources::{flavor_names, objects};
 use crate::cluster::nodes;
 use crate::exit::Failure;
 
@@ -82,7 +82,7 @@ impl Catalog {
     }
 
     fn flavor(&self, name: &str) -> Option<&Value> {
-        self.flavors.iter().find(|flavor| metadata(flavor, "name") == name)
+        self.flavors.iter().find(|flavor| flavor.name() == name)
     }
 
     /// Returns the name of the flavor that all queues use for a model, so that they can lend it.
@@ -104,12 +104,12 @@ impl Catalog {
                 && flavor["spec"]["nodeLabels"].as_object().is_some_and(|labels| labels.len() == 1)
         };
         if let Some(flavor) = self.flavors.iter().find(selects_only_model) {
-            return Ok(metadata(flavor, "name").to_owned());
+            return Ok(flavor.name().to_owned());
         }
 
         // The topology and the tolerations that the admin has given all teams still apply.
         let mut flavor = Team::flavor();
-        flavor["metadata"]["name"] = name.as_str().into();
+        flavor.set_meta(MetaField::Name, name.as_str());
         flavor["spec"] = self.flavor(Team::FLAVOR).map_or(Value::Null, |all| all["spec"].clone());
         flavor["spec"]["nodeLabels"][vendor.model_label()] = model.into();
         self.new_flavors.push(flavor);

@@ -2,6 +2,7 @@
 
 use muster_client::Client;
 use muster_kinds::queues::Team;
+use muster_model::ObjectMeta;
 use serde_json::Value;
 
 use crate::cluster::objects::{list, parse_all};
@@ -16,10 +17,6 @@ pub(super) async fn objects(
     parse_all(&list(client, resource, namespace).await?)
 }
 
-pub(super) fn metadata<'a>(object: &'a Value, field: &str) -> &'a str {
-    object["metadata"][field].as_str().unwrap_or_default()
-}
-
 /// The flavors in which a ClusterQueue has quotas.
 pub(super) fn flavor_names(queue: &Value) -> impl Iterator<Item = &str> {
     let groups = queue["spec"]["resourceGroups"].as_array().into_iter().flatten();
@@ -30,7 +27,7 @@ pub(super) fn flavor_names(queue: &Value) -> impl Iterator<Item = &str> {
 /// A team's controller restores its queue, and the team's jobs would have no quota meanwhile.
 pub(super) fn refuse_queue_of_team(queue: &Value) -> Result<(), Failure> {
     let Some(team) = Team::owning(queue) else { return Ok(()) };
-    let name = metadata(queue, "name");
+    let name = queue.name();
     Err(Failure::usage(format!(
         "the queue {name} belongs to the team {team}; change it with `muster team update {team}`, \
          or delete both with `muster team delete {team}`"

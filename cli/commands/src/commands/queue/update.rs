@@ -4,11 +4,12 @@
 use muster_client::{Client, api};
 use muster_controllers::TEAM_GPUS;
 use muster_kinds::queues::{CLUSTER_QUEUES, FLAVORS, GpuQuotas, Team, nvidia_gpus};
+use muster_model::{MetaField, ObjectMeta};
 use serde_json::Value;
 
 use super::models::Catalog;
 use super::options::{Gpus, QueueOptions};
-use super::resources::{flavor_names, metadata};
+use super::resources::flavor_names;
 use crate::cluster::objects::{find, parse, request, retry_on_conflict, write, write_quietly};
 use crate::cluster::submit::ApplyOptions;
 use crate::exit::Failure;
@@ -46,7 +47,7 @@ impl Draft {
             }
         };
 
-        let name = metadata(&queue, "name").to_owned();
+        let name = queue.name().to_owned();
         let removed = options.change(gpus)?.apply(&mut queue);
         let removed = removed.map_err(|error| Failure::usage(format!("queue {name}: {error}")))?;
         remove_status(&mut queue);
@@ -75,7 +76,7 @@ impl Draft {
 
     /// Lets the coordinator validate the queue, and writes nothing.
     pub(crate) async fn check(&self, client: &Client) -> Result<(), Failure> {
-        let subject = subject(metadata(&self.queue, "name"));
+        let subject = subject(self.queue.name());
         let options = ApplyOptions { dry_run: true, ..self.apply_options() };
         write_quietly(client, &subject, &self.objects(), options).await.map(drop)
     }
@@ -89,7 +90,7 @@ impl Draft {
     }
 
     fn apply_options(&self) -> ApplyOptions {
-        let replace = self.queue["metadata"]["uid"].is_string();
+        let replace = self.queue.meta(MetaField::Uid).is_string();
         ApplyOptions { replace, ..ApplyOptions::default() }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_client::{Client, api};
 use muster_kinds::models::Catalog;
 use muster_launch::attachments::Attachments;
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, owned_by};
 use serde_json::{Value, json};
 
 use crate::cluster::deletion::{self, DeleteOptions};
@@ -90,17 +90,12 @@ pub(super) async fn create(
     let names = attachments.secret_variables.iter();
     let values: BTreeMap<&String, String> =
         names.map(|name| (name, std::env::var(name).unwrap_or_default())).collect();
-    let owner = json!({
-        "apiVersion": "kubeflow.org/v1",
-        "kind": job.kind,
-        "name": job.name,
-        "uid": job.uid,
-    });
+    let owners = owned_by("kubeflow.org/v1", &job.kind, &job.name, &job.uid);
 
     let secret = json!({
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": {"name": attachments.own_secret, "ownerReferences": [owner]},
+        "metadata": {"name": attachments.own_secret, "ownerReferences": owners},
         "stringData": values,
     });
 

@@ -11,8 +11,8 @@ use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
 use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
 use muster_kinds::{ResourceStatus, parse_documents};
-use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
+use muster_model::{ErrorCode, ObjectMeta};
 use serde_json::Value;
 
 use self::earlier::Earlier;
@@ -139,11 +139,10 @@ async fn make_way(client: &Client, global: &Global, manifest: &Manifest) -> Resu
     let mut ended = Vec::new();
     for document in parse_documents(&manifest.bytes).unwrap_or_default() {
         let new = document.value;
-        let name =
-            if new["kind"] == "Experiment" { new["metadata"]["name"].as_str() } else { None };
+        let name = if new["kind"] == "Experiment" { new.given_name() } else { None };
         let Some(name) = name else { continue };
 
-        let namespace = new["metadata"]["namespace"].as_str().unwrap_or(&global.namespace);
+        let namespace = new.namespace().unwrap_or(&global.namespace);
         // If the name is invalid, the submission says so.
         match Earlier::fetch(client, namespace, name).await.ok().flatten() {
             Some(earlier) if !earlier.has_ended() => print_message(format!(

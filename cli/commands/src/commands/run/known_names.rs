@@ -4,8 +4,8 @@ use muster_client::Client;
 use muster_launch::nodes::LabelledNode;
 use muster_launch::options::Program;
 use muster_launch::scheduling::KnownNames;
-use muster_model::Dependency;
 use muster_model::annotations::DEFAULT_GPUS;
+use muster_model::{Dependency, ObjectMeta};
 
 use crate::cluster::{isolation, nodes, objects};
 use crate::exit::Failure;
@@ -81,9 +81,7 @@ async fn look_up(client: &Client, namespace: &str, flags: &Program) -> KnownName
         && let Ok(queue) = get("localqueues", flags.queue.as_deref().unwrap_or("default")).await
         && let Ok(queue) = objects::parse(&queue)
     {
-        known.default_gpus = queue["metadata"]["annotations"][DEFAULT_GPUS]
-            .as_str()
-            .map(|text| text.trim().to_owned());
+        known.default_gpus = queue.annotation(DEFAULT_GPUS).map(|text| text.trim().to_owned());
     }
     if let Some(class) = &flags.priority {
         known.is_workload_class = get("workloadpriorityclasses", class).await.is_ok();

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_model::ObjectMeta;
 use muster_model::annotations::JobOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -53,12 +54,8 @@ struct NotedFolder {
 
 impl Interruption {
     fn of(manifest: &Value, summary: &api::JobSummary) -> Self {
-        Self { uid: uid_of(manifest).to_owned(), generation: summary.generation }
+        Self { uid: manifest.uid().to_owned(), generation: summary.generation }
     }
-}
-
-pub(super) fn uid_of(manifest: &Value) -> &str {
-    manifest["metadata"]["uid"].as_str().unwrap_or_default()
 }
 
 fn namespace_folder(global: &Global, namespace: &str) -> Result<PathBuf, Failure> {

@@ -11,6 +11,7 @@ use muster_client::{Client, api};
 use muster_kinds::parse_documents;
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::threads;
+use muster_model::ObjectMeta;
 use muster_model::annotations::{FOLDER, JobOptions, WORKSPACE, Workspace};
 use muster_model::run_record::RunRecord;
 use serde_json::Value;
@@ -201,11 +202,10 @@ pub(super) async fn manifests(
 }
 
 fn job_of(document: &Value, global: &Global) -> Option<api::Ref> {
-    let metadata = &document["metadata"];
     Some(api::Ref {
         kind: document["kind"].as_str().filter(|kind| is_job(kind))?.to_owned(),
-        namespace: metadata["namespace"].as_str().unwrap_or(&global.namespace).to_owned(),
-        name: metadata["name"].as_str()?.to_owned(),
+        namespace: document.namespace().unwrap_or(&global.namespace).to_owned(),
+        name: document.given_name()?.to_owned(),
         ..api::Ref::default()
     })
 }

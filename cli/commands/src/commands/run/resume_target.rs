@@ -8,7 +8,7 @@ use muster_client::{Client, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::shell::shell_line;
 use muster_model::secrets::{asterisks, without_secrets};
-use muster_model::{ErrorCode, JobName, RunNumber};
+use muster_model::{ErrorCode, JobName, ObjectMeta, RunNumber};
 
 use super::configuration::{Choice, Configuration, choose};
 use super::earlier_run::{EarlierRun, is_name_of, program_job};
@@ -210,7 +210,7 @@ impl<'a> Search<'a> {
         EarlierRun::sort_by_checkpoint(&mut jobs);
 
         let mut saved = SavedRun::discover(self.global, directory, |job| is_name_of(program, job))?;
-        saved.retain(|run| !jobs.iter().any(|job| run.is_of_job(notes::uid_of(&job.manifest))));
+        saved.retain(|run| !jobs.iter().any(|job| run.is_of_job(job.manifest.uid())));
 
         let (usable, empty): (Vec<_>, Vec<_>) =
             jobs.into_iter().partition(|job| job.has_checkpoint() || job.is_active());
@@ -280,7 +280,7 @@ impl<'a> Search<'a> {
             let directory = run.directory().unwrap_or_default();
             let is_wanted = |job: &str| job == RunNumber::split(name).0;
             let saved = SavedRun::discover(self.global, directory, is_wanted)?;
-            let uid = notes::uid_of(&run.manifest);
+            let uid = run.manifest.uid();
             Ok::<_, Failure>(saved.into_iter().find(|saved| saved.is_of_job(uid)))
         };
         if runs::is_earlier_run(&run.job)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use muster_client::{Client, JobPhases, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::threads;
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, ObjectMeta};
 use muster_state::{Feature, Level};
 use serde_json::{Value, json};
 
@@ -196,7 +196,7 @@ impl SavedRun {
         };
 
         let Some(object) = fetch_existing(client, &job).await? else { return Ok(None) };
-        if !self.is_of_job(notes::uid_of(&decode::<Value>(&object.json)?)) {
+        if !self.is_of_job(decode::<Value>(&object.json)?.uid()) {
             return Ok(None);
         }
 

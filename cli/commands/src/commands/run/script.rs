@@ -10,8 +10,8 @@ use muster_launch::paths::make_relative;
 use muster_launch::scheduling::KnownNames;
 use muster_launch::search::SearchSpec;
 use muster_launch::training::{Cluster, Request, build};
-use muster_model::ErrorCode;
 use muster_model::annotations::{WORKSPACE, Workspace};
+use muster_model::{ErrorCode, ObjectMeta};
 use muster_shim::names_file_in;
 use serde_json::Value;
 
@@ -208,7 +208,7 @@ pub(super) async fn print(
     }
 
     if let Some(workspace) = request.chosen() {
-        manifest["metadata"]["annotations"][WORKSPACE] = workspace.to_string().into();
+        manifest.set_annotation(WORKSPACE, workspace.to_string());
     } else if placement.is_some_and(|placement| !placement.is_shared) {
         print_message(
             "warning: the manifest needs nodes that see this folder and its environment, while a \

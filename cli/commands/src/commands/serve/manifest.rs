@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use muster_launch::manifest::escape;
-use muster_model::GpuVendor;
 use muster_model::annotations::{FOLDER, PACKAGES};
+use muster_model::{GpuVendor, MetaField, Metadata, ObjectMeta, owned_by};
 use serde_json::{Value, json};
 
 use super::args::Serve;
@@ -87,14 +87,14 @@ impl<'a> Service<'a> {
             predictor["model"]["resources"] = json!({"requests": limits, "limits": limits});
         }
 
-        let mut metadata = json!({"name": self.name});
+        let mut metadata = Metadata(json!({"name": self.name}));
         if let Some(percent) = args.canary {
             predictor["canaryTrafficPercent"] = percent.into();
             // This gives the new revision a URL of its own.
-            metadata["annotations"][TAG_ROUTING] = "true".into();
+            metadata.set_annotation(TAG_ROUTING, "true");
         }
         if let Some(secret) = &self.secrets.for_download {
-            metadata["annotations"][STORAGE_SECRET] = secret.as_str().into();
+            metadata.set_annotation(STORAGE_SECRET, secret.as_str());
         }
 
         json!({
@@ -159,12 +159,8 @@ impl<'a> Service<'a> {
         let mut secrets = self.secrets.own.clone();
         let Some(uid) = service_uid else { return secrets };
         for secret in &mut secrets {
-            secret["metadata"]["ownerReferences"] = json!([{
-                "apiVersion": API_VERSION,
-                "kind": SERVICE_KIND,
-                "name": self.name,
-                "uid": uid,
-            }]);
+            let owners = owned_by(API_VERSION, SERVICE_KIND, &self.name, uid);
+            secret.set_meta(MetaField::OwnerReferences, owners);
         }
         secrets
     }

@@ -10,9 +10,9 @@ use std::path::Path;
 use muster_client::Client;
 use muster_environments::Requirement;
 use muster_kinds::serving::{SERVICES, VARIABLES_LABEL};
-use muster_model::GpuVendor;
 use muster_model::annotations::{FOLDER, IMAGE, PACKAGES, RUNTIME, SUBMIT_DIR};
 use muster_model::secrets::{asterisks, without_secrets};
+use muster_model::{GpuVendor, MetaField, ObjectMeta};
 use serde_json::{Value, json};
 
 use super::args::Serve;
@@ -93,7 +93,7 @@ impl Stored {
                 continue;
             };
             let secret: Value = decode(&secret.json)?;
-            if secret["metadata"]["labels"][VARIABLES_LABEL] == "true" {
+            if secret.label(VARIABLES_LABEL) == Some("true") {
                 let keys = secret["data"].as_object().into_iter().flat_map(|data| data.keys());
                 variables.insert(name.to_owned(), keys.cloned().collect());
             }
@@ -103,9 +103,10 @@ impl Stored {
 
     /// `plain` is the manifest that the options describe by themselves.
     pub(super) fn unnamed(&self, plain: &Value, args: &Serve) -> Unnamed {
-        let metadata = &self.service["metadata"];
+        let labels = self.service.meta(MetaField::Labels);
+        let annotations = self.service.meta(MetaField::Annotations);
         let usable = json!({
-            "metadata": {"labels": metadata["labels"], "annotations": metadata["annotations"]},
+            "metadata": {"labels": labels, "annotations": annotations},
             "spec": self.service["spec"],
         });
         let mut unnamed = Unnamed {

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
+use muster_model::ObjectMeta;
 use serde_json::{Value, json};
 
 use super::PROFILES;
@@ -30,15 +31,14 @@ impl Namespace {
         let Some(namespace) = find(client, "namespaces", team).await? else {
             return Ok(Self::Missing);
         };
-        let metadata = &namespace["metadata"];
-        if metadata["ownerReferences"][0]["uid"] != profile.uid.as_str() {
+        if namespace.owner().is_none_or(|owner| owner.uid != profile.uid) {
             return Ok(Self::Kept);
         }
         Ok(Self::Deleted(api::Ref {
             kind: "Namespace".into(),
             namespace: String::new(),
             name: team.to_owned(),
-            uid: super::cell(&metadata["uid"]),
+            uid: namespace.uid().to_owned(),
         }))
     }
 }

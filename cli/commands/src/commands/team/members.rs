@@ -2,7 +2,7 @@
 
 use muster_client::Client;
 use muster_controllers::{OWNER_BINDING, member_binding};
-use muster_model::{AccessRole, ErrorCode};
+use muster_model::{AccessRole, ErrorCode, ObjectMeta};
 use serde_json::Value;
 
 use super::args::TeamMembers;
@@ -19,9 +19,7 @@ pub(super) const BINDINGS: &str = "rolebindings";
 /// Returns the role bindings of a team. Unlike its profile, the team's own admins may read them.
 async fn bindings(client: &Client, team: &str) -> Result<Vec<Value>, Failure> {
     let bindings = parse_all(&objects::list(client, BINDINGS, team).await?)?;
-    if team.is_empty()
-        || bindings.iter().all(|binding| binding["metadata"]["name"] != OWNER_BINDING)
-    {
+    if team.is_empty() || bindings.iter().all(|binding| binding.name() != OWNER_BINDING) {
         let message = format!("there is no team {team:?}; `muster team list` shows the teams");
         return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
     }
@@ -146,9 +144,9 @@ fn changed_bindings(
     role: Option<AccessRole>,
 ) -> Result<Vec<Value>, Failure> {
     let target = role.map(member_binding);
-    let target = target.as_ref().and_then(|binding| binding["metadata"]["name"].as_str());
+    let target = target.as_ref().and_then(|binding| binding.given_name());
     if let Some(target) = target
-        && bindings.iter().all(|binding| binding["metadata"]["name"] != target)
+        && bindings.iter().all(|binding| binding.name() != target)
     {
         let message = "the team's role bindings are being restored; try again";
         return Err(Failure::refused(ErrorCode::CONFLICT, message));

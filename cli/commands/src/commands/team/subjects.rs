@@ -5,7 +5,7 @@ use std::fmt;
 
 use clap::Args;
 use muster_client::{Client, api};
-use muster_model::canonical_user_name;
+use muster_model::{ObjectMeta, canonical_user_name};
 use muster_model::{PersonName, check_group_name};
 use muster_web::role_of_binding;
 use serde_json::{Value, json};
@@ -168,8 +168,7 @@ pub(crate) fn rebind(
 ) -> Vec<Value> {
     let named: BTreeSet<Subject<'_>> = named.iter().collect();
     let is_named = |subject: Subject<'_>| named.iter().any(|named| named.is_same(subject));
-    let is_target =
-        |binding: &Value| target.is_some_and(|name| binding["metadata"]["name"] == name);
+    let is_target = |binding: &Value| target.is_some_and(|name| binding.name() == name);
     bindings.retain(|binding| is_target(binding) || subjects_of(binding).any(is_named));
     for binding in &mut bindings {
         let mut subjects = binding["subjects"].as_array().cloned().unwrap_or_default();

@@ -8,7 +8,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_kinds::notebooks::NOTEBOOKS;
 use muster_kinds::tensorboards::TENSORBOARDS;
-use muster_model::{JobId, ReplicaId, Uid};
+use muster_model::{JobId, ObjectMeta, ReplicaId, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::exec_end::How;
 use muster_proto::v1::exec_input::Body as Input;
@@ -27,7 +27,7 @@ use uuid::Uuid;
 use super::super::context::{ResourceRequest, RestContext};
 use super::super::response::{HttpResponse, driver_status};
 use super::super::route::{self, Target};
-use super::super::{forward, read, write};
+use super::super::{forward, read};
 use super::channels;
 use super::request::ConnectRequest;
 use crate::access::{Caller, require_own_account, until_ended};
@@ -252,7 +252,7 @@ pub(super) async fn locate_pod(
         bytes: Vec::new(),
     };
     let entry = read::target_entry(context, &request).await?;
-    let uid = Uid(write::uid(&entry.object).to_owned());
+    let uid = Uid(entry.object.uid().to_owned());
     let replica = entry.replica;
     let location = context.driver.read_linearizable(move |state| {
         // A standalone pod has exactly one replica.

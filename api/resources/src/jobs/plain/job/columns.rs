@@ -1,6 +1,7 @@
 //! The columns of a Job, as `printJob` of Kubernetes fills them.
 
 use muster_apimachinery::{Column, age, parse_time};
+use muster_model::{ObjectMeta, StatusConditions};
 use serde_json::Value;
 
 pub(super) static COLUMNS: &[Column] = &[
@@ -18,13 +19,8 @@ pub(super) static COLUMNS: &[Column] = &[
 ];
 
 fn status(job: &Value) -> &'static str {
-    let conditions = job["status"]["conditions"].as_array();
-    let holds = |kind: &&str| {
-        let mut conditions = conditions.into_iter().flatten();
-        conditions.any(|condition| condition["type"] == **kind && condition["status"] == "True")
-    };
-    let terminating = job["metadata"]["deletionTimestamp"].is_string();
-    let otherwise = if terminating { "Terminating" } else { "Running" };
+    let holds = |kind: &&str| StatusConditions::of(job).holds(kind);
+    let otherwise = if job.is_deleting() { "Terminating" } else { "Running" };
     ["Complete", "Failed", "Suspended"].into_iter().find(holds).unwrap_or(otherwise)
 }
 

@@ -1,6 +1,7 @@
 //! The columns of pods, as `printPod` of Kubernetes fills them.
 
 use muster_apimachinery::Column;
+use muster_model::ObjectMeta;
 use serde_json::Value;
 
 pub(super) static COLUMNS: &[Column] = &[
@@ -32,7 +33,7 @@ fn ready(pod: &Value) -> String {
 
 /// A container's waiting or termination reason takes precedence over the phase.
 fn status(pod: &Value) -> String {
-    if pod["metadata"]["deletionTimestamp"].is_string() {
+    if pod.is_deleting() {
         return "Terminating".into();
     }
     let phase = pod["status"]["phase"].as_str().unwrap_or_default();

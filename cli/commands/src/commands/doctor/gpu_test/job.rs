@@ -6,6 +6,7 @@ use muster_client::api::exec_end::How;
 use muster_client::api::{exec_input, exec_output};
 use muster_client::{Client, GangStage, JobPhase, JobPhases, api};
 use muster_launch::manifest::TrainingSpec;
+use muster_model::ObjectMeta;
 use muster_model::annotations::WARM;
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -149,7 +150,7 @@ impl Runner<'_> {
         if role == Role::Reference {
             let worker = &mut job["spec"]["pytorchReplicaSpecs"]["Worker"];
             worker["restartPolicy"] = "Never".into();
-            worker["template"]["metadata"]["annotations"][WARM] = "false".into();
+            worker["template"].set_annotation(WARM, "false");
         }
 
         let manifest = Manifest {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use muster_client::Client;
 use muster_launch::may_be_secret;
-use muster_model::NodeFaultKind;
+use muster_model::{MetaField, NodeFaultKind, ObjectMeta, StatusConditions};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -97,10 +97,9 @@ impl Report {
     /// The steps can pass on the healthy cards of a node that has a fault.
     fn print_faults(&self) {
         for (name, node) in &self.nodes {
-            let conditions = node.as_ref().and_then(|node| node["conditions"].as_array());
-            for condition in conditions.into_iter().flatten() {
-                if condition["type"].as_str().and_then(NodeFaultKind::of_condition).is_some() {
-                    let message = condition["message"].as_str().unwrap_or_default();
+            for condition in node.iter().flat_map(|node| StatusConditions::of_status(node).iter()) {
+                if NodeFaultKind::of_condition(condition.kind()).is_some() {
+                    let message = condition.message();
                     print_message(format!("warning: node {name} has a fault: {message}"));
                 }
             }
@@ -145,7 +144,7 @@ async fn hardware(client: &Client, name: &str) -> Option<Value> {
     let found = tokio::time::timeout(NODE_TIMEOUT, objects::find(client, "nodes", name)).await;
     let node = found.ok()?.ok()??;
 
-    let mut labels = node["metadata"]["labels"].as_object()?.clone();
+    let mut labels = node.meta(MetaField::Labels).as_object()?.clone();
     labels.retain(|key, _| key.starts_with("nvidia.com/") || key.starts_with("amd.com/"));
     let status = &node["status"];
     Some(json!({
