@@ -7,7 +7,7 @@ import inspect
 import os
 import sys
 from contextlib import ExitStack
-from dataclasses import asdict
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 from weakref import WeakSet
@@ -23,6 +23,7 @@ from ._gradient_order import GradientOrder
 from ._lightning_files import OwnCheckpoints, written_after
 from ._lightning_loops import MODEL_FILE
 from ._patches import replaced
+from ._signals import HandledSignals
 
 _OLDEST_VERSION = (2, 2)
 # A `ModelCheckpoint` without a folder gets one at its first use, with a new number at each start.
@@ -135,6 +136,14 @@ def _data_of(source: Any) -> Any:
     return [it for name, it in vars(source).items() if name not in hidden and name[0] != "_"]
 
 
+@dataclass
+class _RankState(Progress):
+    metrics: dict[str, Any] = field(default_factory=dict)
+    superseded: list[str] = field(default_factory=list)
+    folders: dict[str, str] = field(default_factory=dict)
+    """The folder of each `ModelCheckpoint`, by its state key."""
+
+
 class _AutoResume:
     """Saves beside the script's own checkpoints. Closing `stack` detaches it."""
 
@@ -146,17 +155,16 @@ class _AutoResume:
         self._trainer, self._package, self._training = trainer, package, training
         self._stack = stack
         resume = training.resume
-        self._saved = training.load_rank_state() if resume else {}
-        self._progress = Progress(**self._saved["progress"]) if resume else Progress()
+        self._progress = _RankState(**training.load_rank_state()) if resume else _RankState()
         self._step = resume.step if resume else 0
         self._is_due = False
         self._has_started = False
+        self._signals = HandledSignals(stack)
+        self._is_within_epoch = False
         self._loader_states: list[Any] = []
         journal = training.folder / "own-checkpoints.jsonl"
         # Unlike a checkpoint, the journal does not move to another node.
-        self._superseded = written_after(journal, self._step).union(
-            self._saved.get("superseded", [])
-        )
+        self._superseded = written_after(journal, self._step).union(self._progress.superseded)
         self._own = [OwnCheckpoints(it, journal, self._superseded, stack) for it in own]
 
         trainer.callbacks.append(self)
@@ -183,7 +191,7 @@ class _AutoResume:
             self._loader_states = _lightning_loops.loader_states(checkpoint)
             for own in self._own:
                 key = own.callback.state_key
-                if folder := self._saved["folders"].get(key):
+                if folder := self._progress.folders.get(key):
                     is_given = key in given_folders
                     own.restore(checkpoint["callbacks"][key], folder, is_folder_given=is_given)
             restore_callbacks()
@@ -204,7 +212,7 @@ class _AutoResume:
                 # `ModelCheckpoint` never deletes the file with this path.
                 trainer._checkpoint_connector._ckpt_path = self.own_path
             trainer.should_stop |= trainer.strategy.broadcast(self._progress.has_stopped_early)
-            metrics = {name: torch.tensor(it) for name, it in self._saved["metrics"].items()}
+            metrics = {name: torch.tensor(it) for name, it in self._progress.metrics.items()}
             trainer.callback_metrics.update(metrics)
         else:
             # Lightning starts the first epoch's loader before `on_train_epoch_start`.
@@ -231,7 +239,7 @@ class _AutoResume:
 
             def restore_after_hooks() -> None:
                 last_hook()
-                restore_random_state(self._saved["random"])
+                restore_random_state(self._progress.random_state)
 
             # The other hooks of this event ran only once in the undisturbed training.
             hook = replaced(trainer.strategy, on_train_start=restore_after_hooks)
@@ -242,8 +250,12 @@ class _AutoResume:
         if trainer.current_epoch > 0:
             self._progress.epoch_random_state = capture_random_state()
 
+    def on_train_batch_start(self, *_: Any) -> None:
+        self._signals.watch()
+
     def _after_batch(self) -> None:
         trainer, loop = self._trainer, self._trainer.fit_loop.epoch_loop
+        self._is_within_epoch = not loop._is_training_done
         # Accumulated gradients are in no checkpoint.
         if trainer.global_step == self._step:
             return
@@ -252,48 +264,57 @@ class _AutoResume:
         self._is_due |= self._training.finish_step(self._step)
         self._progress.epochs = trainer.current_epoch
         self._progress.batches = loop.batch_progress.current.completed
-        # Lightning ends the epoch early if the script has asked it to stop.
-        if not (loop._is_training_done or _lightning_loops.stops_early(trainer)):
-            self._save_if_due(is_finished=False)
+        if self._is_interrupted_within_epoch():
+            self._save(is_last=True)
+        elif self._is_within_epoch and not _lightning_loops.stops_early(trainer):
+            self._save_if_due(is_last=False)
+
+    def _is_interrupted_within_epoch(self) -> bool:
+        """Lightning ends the epoch when the script asks it to stop. Every rank has to call this."""
+        stops = self._is_within_epoch and _lightning_loops.stops_early(self._trainer)
+        return stops and self._signals.has_reached_any_rank()
 
     def _after_epoch(self) -> None:
+        # The other batches of the epoch must follow the restart.
+        if self._is_interrupted_within_epoch():
+            return
         trainer, progress = self._trainer, self._progress
         progress.epochs, progress.batches = trainer.current_epoch, 0
-        is_last = _lightning_loops.is_last_epoch(trainer)
-        self._save_if_due(is_finished=is_last)
+        self._save_if_due(is_last=_lightning_loops.is_last_epoch(trainer))
 
-    def _save_if_due(self, *, is_finished: bool) -> None:
+    def _save_if_due(self, *, is_last: bool) -> None:
         # A callback that has saved may have deleted files that the previous checkpoint refers to.
-        if is_finished or self._is_due or any(own.saved_step is not None for own in self._own):
-            self._save(is_finished=is_finished)
+        if is_last or self._is_due or any(own.has_saved for own in self._own):
+            self._save(is_last=is_last)
         exit_if_stopping()
 
-    def _save(self, *, is_finished: bool) -> None:
-        trainer = self._trainer
+    def _save(self, *, is_last: bool) -> None:
+        trainer, progress = self._trainer, self._progress
         self._is_due = False
         # A timer restores its own state, and a later run may have more time.
         timers = (it for it in trainer.callbacks if isinstance(it, self._package.callbacks.Timer))
         is_out_of_time = any((timer.time_remaining() or 0) < 0 for timer in timers)
-        self._progress.has_stopped_early = bool(trainer.should_stop) and not is_out_of_time
-        with self._training.save(self._step, is_finished=is_finished) as new:
+        progress.has_stopped_early = bool(trainer.should_stop) and not is_out_of_time
+        is_finished = is_last
+        if is_last and self._signals.has_reached_any_rank() and trainer.should_stop:
+            is_finished = progress.has_stopped_early = False
+
+        with self._training.save(self._step, is_last=is_last, is_finished=is_finished) as new:
             metrics = trainer.callback_metrics.items()
-            state = {
-                "progress": asdict(self._progress),
-                "random": capture_random_state(),
-                "metrics": {name: it.tolist() for name, it in metrics if torch.is_tensor(it)},
-                "superseded": sorted(self._superseded),
-                "folders": {
-                    own.callback.state_key: portable(own.callback.dirpath) for own in self._own
-                },
+            progress.metrics = {name: it.tolist() for name, it in metrics if torch.is_tensor(it)}
+            progress.random_state = capture_random_state()
+            progress.superseded = sorted(self._superseded)
+            progress.folders = {
+                own.callback.state_key: portable(own.callback.dirpath) for own in self._own
             }
-            self._training.save_rank_state(new, state)
+            self._training.save_rank_state(new, asdict(progress))
             self._order.save(new)
             path = new.shared(MODEL_FILE)
             self._training.write_together(lambda: self._write(path))
             if (best := self._best()) and best.best_step == self._step:
                 self._training.pin_best(new, path, Path(best.callback.best_model_path).name)
         for own in self._own:
-            own.saved_step = None
+            own.has_saved = False
 
     def _write(self, path: Path) -> None:
         """Like `save_checkpoint`, without the barrier, which a rank that fails would miss."""

@@ -26,7 +26,7 @@ from . import (
 from ._auto_record import MIN_INTERVAL_SECONDS, Facts, Record, continues, describe_difference
 from ._auto_support import notify, refuse
 from ._best_model import distribute, values_of_all_ranks
-from ._callbacks import BEST_PIN
+from ._callbacks import BEST_PIN, Progress, load_rank_state
 from ._connection import Refused
 from ._description import read_description
 from ._diagnosis import describe
@@ -72,11 +72,14 @@ class Training:
         return self._session.should_save
 
     @contextmanager
-    def save(self, step: int, *, is_finished: bool) -> Iterator[NewCheckpoint]:
-        """The caller writes the framework's files in the block, through `write_together`."""
+    def save(self, step: int, *, is_last: bool, is_finished: bool) -> Iterator[NewCheckpoint]:
+        """The caller writes the framework's files in the block, through `write_together`.
+
+        The last save of an interrupted training is not that of a finished one.
+        """
         try:
             with checkpoint(step) as new:
-                new._prefers_background = not is_finished
+                new._prefers_background = not is_last
                 started = time.monotonic()
                 yield new
                 self._adapt_interval(time.monotonic() - started)
@@ -103,15 +106,11 @@ class Training:
             raise _SaveFailed(failure)
 
     def save_rank_state(self, new: NewCheckpoint, state: dict[str, Any]) -> None:
-        new.path(_rank_file(self._session.ranks.rank)).write_bytes(pickle.dumps(state))
+        new.path(Progress.file_name(self._session.ranks.rank)).write_bytes(pickle.dumps(state))
 
     def load_rank_state(self) -> dict[str, Any]:
-        """A rank that is new to the gang gets that of rank 0, without its random state."""
         assert self.resume
-        own = self.resume.path(_rank_file(self._session.ranks.rank))
-        source = own if own.exists() else self.resume.path(_rank_file(0))
-        state: dict[str, Any] = pickle.loads(source.read_bytes())
-        return state if source == own else {**state, "random": {}}
+        return load_rank_state(self.resume, self._session.ranks.rank)
 
     def pin_best(self, new: NewCheckpoint, copy: Path, name: str) -> None:
         self.record.best_copy, self.record.best_name = str(copy), name
@@ -235,7 +234,3 @@ def _fixed_interval() -> float | None:
         if 0 < float(text) < float("inf"):
             return float(text)
     raise Error(f"{EVERY_VARIABLE} is {text!r}; set it to a number of seconds above 0")
-
-
-def _rank_file(rank: int) -> str:
-    return f"auto-resume-{rank}.pickle"

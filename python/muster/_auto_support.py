@@ -10,7 +10,7 @@ from typing import Any
 
 from ._best_model import process_group
 from ._connection import Connection, Error
-from ._ranks import Ranks
+from ._ranks import Ranks, is_first_in_replica
 
 _MAX_NOTICE_CHARS = 200
 _notices: set[str] = set()
@@ -53,7 +53,7 @@ def refuse(reason: str) -> None:
 
 def notify(text: str) -> None:
     """Prints a warning once, and makes it an event of the job."""
-    if text in _notices or os.environ.get("LOCAL_RANK", "0") not in ("0", "-1"):
+    if text in _notices or not is_first_in_replica():
         return
     _notices.add(text)
     sys.stderr.write(f"muster: {text}\n")

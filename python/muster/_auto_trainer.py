@@ -18,12 +18,13 @@ from transformers.trainer_callback import TrainerCallback
 from . import Error, _auto_resume, _auto_support, _fingerprint, _trainer_snapshot
 from ._auto_record import Facts
 from ._auto_resume import Training, portable
-from ._best_model import distribute, values_of_all_ranks
+from ._best_model import values_of_all_ranks
 from ._callbacks import capture_random_state, exit_if_stopping, restore_random_state
 from ._gradient_order import GradientOrder
 from ._identity import local_path
 from ._patches import replaced
-from ._trainer_files import FOLDER, NOT_FOR_LOADING
+from ._signals import HandledSignals
+from ._trainer_files import FOLDER, distribute_best, folder_of_step, resume_path
 
 _OLDEST_VERSION = (4, 46)
 _METHODS = (
@@ -98,12 +99,12 @@ class AutoResume(TrainerCallback):
     """Saves beside the Trainer's own checkpoints. Closing `stack` detaches it."""
 
     def __init__(self, trainer: Any, training: Training, stack: ExitStack) -> None:
-        resume = training.resume
-        self.resume_path = resume and str(resume.path(f"{FOLDER}/checkpoint-{resume.step}"))
+        self.resume_path = resume_path(training.resume)
         self._trainer, self._training, self._stack = trainer, training, stack
         self._is_due = False
         self._has_new_best = False
         self._has_saved_end = False
+        self._signals = HandledSignals(stack)
         self._started = time.time()
         self._until_first_epoch = stack.enter_context(ExitStack())
 
@@ -128,13 +129,14 @@ class AutoResume(TrainerCallback):
 
     def on_epoch_begin(self, *_: Any, **__: Any) -> None:
         self._until_first_epoch.close()
+        self._signals.watch()
         self.on_step_begin()
 
     def on_step_begin(self, *_: Any, **__: Any) -> None:
         # A resumed Trainer restores the random state at this point, and does not repeat the
         # evaluation or the save that follows a step.
         if self._is_due:
-            self._save(is_finished=False)
+            self._save(is_last=False)
         exit_if_stopping()
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
@@ -155,24 +157,29 @@ class AutoResume(TrainerCallback):
     def _save_end(self) -> None:
         if not self._has_saved_end:
             self._has_saved_end = True
-            self._save(is_finished=True)
+            self._save(is_last=True)
 
-    def _save(self, *, is_finished: bool) -> None:
+    def _save(self, *, is_last: bool) -> None:
         step = self._trainer.state.global_step
-        name = f"{FOLDER}/checkpoint-{step}"
+        name = folder_of_step(step)
         is_best = self._has_new_best
         self._is_due = self._has_new_best = False
-        with self._training.save(step, is_finished=is_finished) as new:
+        is_finished = is_last and not self._was_interrupted()
+        with self._training.save(step, is_last=is_last, is_finished=is_finished) as new:
             self._order.save(new)
             # The last and the best checkpoint are whole models, which a user may want to load.
-            if self._can_take_snapshot and not (is_finished or is_best):
+            if self._can_take_snapshot and not (is_last or is_best):
                 _trainer_snapshot.save(self._trainer, new, name)
             else:
                 folder = new.shared(FOLDER)
                 self._training.write_together(lambda: self._let_trainer_save(folder))
                 if is_best:
                     self._training.pin_best(new, folder.parent / name, f"checkpoint-{step}")
-            self._training.save_rank_state(new, self._rank_state(is_finished))
+            self._training.save_rank_state(new, self._rank_state(is_last, is_finished))
+
+    def _was_interrupted(self) -> bool:
+        state = self._trainer.state
+        return state.global_step < state.max_steps and self._signals.has_reached_any_rank()
 
     def _let_trainer_save(self, folder: Path) -> None:
         trainer, state = self._trainer, self._trainer.state
@@ -195,13 +202,13 @@ class AutoResume(TrainerCallback):
             stack.enter_context(replaced(trainer, save_model=save_model_together))
             trainer._save_checkpoint(trainer.model_wrapped, None)
 
-    def _rank_state(self, is_finished: bool) -> dict[str, Any]:
+    def _rank_state(self, is_last: bool, is_finished: bool) -> dict[str, Any]:
         trainer, state = self._trainer, self._trainer.state
         best = state.best_model_checkpoint
         losses = {name: float(it) for name, it in vars(trainer).items() if name in _LOSS_ATTRIBUTES}
-        if is_finished and "_tr_loss" in losses:
+        if is_last and "_tr_loss" in losses:
             # The Trainer has added it to the total by now.
-            losses["_tr_loss"] = 0.0
+            losses["_tr_loss" if is_finished else "_total_loss_scalar"] -= losses["_tr_loss"]
         return {
             "best": best and portable(best),
             "callbacks": [(type(it).__name__, it.state()) for it in self._stateful_callbacks()],
@@ -211,7 +218,7 @@ class AutoResume(TrainerCallback):
             "first_step": getattr(trainer, "_initial_global_step", 0),
             "seconds": time.time() - self._started,
             "weights": self._sample_weights(),
-            "random": capture_random_state(),
+            "random_state": capture_random_state(),
         }
 
     def _restore(self, saved: dict[str, Any], control: Any) -> None:
@@ -233,7 +240,9 @@ class AutoResume(TrainerCallback):
         if not any(Path(self.resume_path).glob("rng_state*")):
             # The checkpoint is a snapshot.
             self._stack.enter_context(
-                replaced(trainer, _load_rng_state=lambda *_: restore_random_state(saved["random"]))
+                replaced(
+                    trainer, _load_rng_state=lambda *_: restore_random_state(saved["random_state"])
+                )
             )
         if saved["has_stopped_early"] or trainer.state.global_step >= trainer.state.max_steps:
             # The Trainer would run one more step before it checks whether to stop.
@@ -246,7 +255,7 @@ class AutoResume(TrainerCallback):
             }
             self._stack.enter_context(replaced(trainer, **idle))
             self._has_saved_end = self._training.record.is_finished
-            restore_random_state(saved["random"])
+            restore_random_state(saved["random_state"])
 
     def _restore_losses(self, saved: dict[str, Any]) -> None:
         trainer, losses = self._trainer, saved["losses"]
@@ -296,14 +305,8 @@ class AutoResume(TrainerCallback):
             )
 
     def _load_best(self, load: Any) -> None:
-        """Without the files, the Trainer would only warn, and keep the last weights."""
         self._save_end()
         state = self._trainer.state
-        folder = distribute(state.best_model_checkpoint, None, skip=NOT_FOR_LOADING)
-        if not folder:
-            raise Error(
-                f"load_best_model_at_end needs {state.best_model_checkpoint}, but no node of the "
-                "job has it; restore that folder, or resume without load_best_model_at_end"
-            )
+        folder = distribute_best(state.best_model_checkpoint, None, load)
         with replaced(state, best_model_checkpoint=folder):
             load()

@@ -111,14 +111,19 @@ class Progress:
 
     @staticmethod
     def load(resume: Checkpoint) -> Progress:
-        own = resume.path(Progress.file_name(ranks().rank))
-        source = own if own.exists() else resume.path(Progress.file_name(0))
-        progress = Progress(**pickle.loads(source.read_bytes()))
+        progress = Progress(**load_rank_state(resume, ranks().rank))
         progress.best_path = locate(progress.best_path, resume)
-        if source != own:
-            # The gang has grown, and a new rank must not repeat the random numbers of rank 0.
-            progress.random_state, progress.epoch_random_state, progress.variables = {}, {}, []
         return progress
+
+
+def load_rank_state(resume: Checkpoint, rank: int) -> dict[str, Any]:
+    own = resume.path(Progress.file_name(rank))
+    source = own if own.exists() else resume.path(Progress.file_name(0))
+    state: dict[str, Any] = pickle.loads(source.read_bytes())
+    if source != own:
+        # The gang has grown, and a new rank must not repeat the random numbers of rank 0.
+        state.update(random_state={}, epoch_random_state={}, variables=[])
+    return state
 
 
 class Schedule:

@@ -12,6 +12,7 @@ from ._auto_resume import copy_whole, portable
 from ._best_model import values_of_all_ranks
 from ._identity import local_path
 from ._patches import replaced
+from ._ranks import is_first_in_replica
 
 _PATH_KEYS = ("best_model_path", "kth_best_model_path", "last_model_path")
 
@@ -28,8 +29,8 @@ class OwnCheckpoints:
         self, callback: Any, journal: Path, superseded: set[str], stack: ExitStack
     ) -> None:
         self.callback = callback
-        self.saved_step: int | None = None
-        """When the callback has last saved, unless a checkpoint has been committed since."""
+        self.has_saved = False
+        """Whether the callback has saved since the job's last checkpoint."""
         self.best_step: int | None = None
         self._journal = journal
         self._save, self._file_exists = callback._save_checkpoint, callback.file_exists
@@ -63,7 +64,7 @@ class OwnCheckpoints:
         state.update({key: move(state[key]) for key in _PATH_KEYS})
         state["best_k_models"] = {move(path): it for path, it in state["best_k_models"].items()}
         state["dirpath"] = callback.dirpath
-        for name in names if os.environ.get("LOCAL_RANK", "0") == "0" else []:
+        for name in names if is_first_in_replica() else []:
             source, target = Path(earlier, name), Path(callback.dirpath, name)
             if source.exists() and not target.exists():
                 copy_whole(source, target)
@@ -73,7 +74,7 @@ class OwnCheckpoints:
             with self._journal.open("a") as journal:
                 journal.write(json.dumps([trainer.global_step, portable(str(path))]) + "\n")
         self._superseded.discard(portable(str(path)))
-        self.saved_step = trainer.global_step
+        self.has_saved = True
         if self.callback.monitor and str(path) == self.callback.best_model_path:
             self.best_step = trainer.global_step
         self._save(trainer, path)

@@ -28,3 +28,8 @@ class Ranks:
         if in_every_process or self.local_rank == 0:
             sys.stderr.write(f"muster: {text}\n")
             sys.stderr.flush()
+
+
+def is_first_in_replica() -> bool:
+    """Needs no session. Scripts set LOCAL_RANK to -1 to say that they are not distributed."""
+    return os.environ.get("LOCAL_RANK", "0") in ("0", "-1")

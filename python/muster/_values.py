@@ -7,6 +7,7 @@ import os
 import sys
 
 from ._connection import Connection, Error
+from ._ranks import is_first_in_replica
 
 # A message to the shim has at most 64 KiB, and a character takes up to six bytes in JSON.
 _MAX_BATCH_CHARS = 10_000
@@ -34,7 +35,7 @@ def report(step: int, values: dict[str, str]) -> None:
     """Sends values from the first process of a replica. A failure never stops the training."""
     global _has_failed
     path = os.environ.get("MUSTER_SOCKET")
-    if path is None or _has_failed or os.environ.get("LOCAL_RANK", "0") != "0":
+    if path is None or _has_failed or not is_first_in_replica():
         return
     try:
         _connect(path, os.getpid()).call({"step": step, "values": values})

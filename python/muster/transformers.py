@@ -14,23 +14,15 @@ from typing import Any
 from transformers import Trainer, TrainerCallback
 
 from . import Checkpoint, Error, checkpoint, should_save, step
-from ._best_model import distribute, locate, locate_step, values_of_all_ranks
+from ._best_model import locate, locate_step, values_of_all_ranks
 from ._callbacks import BEST_PIN, LateValues, exit_if_stopping, is_lost, ranks
 from ._gradient_order import GradientOrder
-from ._trainer_files import FOLDER, NOT_FOR_LOADING, STATE_FILE
+from ._trainer_files import FOLDER, STATE_FILE, distribute_best, folder_of_step, resume_path
 
 __all__ = ["MusterCallback"]
 
 # What an evaluation says about itself instead of the model.
 _TIMING_SUFFIXES = ("epoch", "_runtime", "_per_second", "_preparation_time", "_compilation_time")
-# Whole models, indexes of shards, adapters, and the folders of FSDP and DeepSpeed.
-_WEIGHT_PATTERNS = (
-    "*model.safetensors",
-    "*model.bin",
-    "*.index.json",
-    "pytorch_model_fsdp*",
-    "global_step*",
-)
 
 
 class MusterCallback(TrainerCallback):
@@ -44,7 +36,7 @@ class MusterCallback(TrainerCallback):
     """
 
     def __init__(self, trainer: Trainer, resume: Checkpoint | None) -> None:
-        self.resume_path = resume and str(resume.path(f"{FOLDER}/checkpoint-{resume.step}"))
+        self.resume_path = resume_path(resume)
         """The argument for `trainer.train`."""
         self._trainer = trainer
         self._resume = resume
@@ -124,7 +116,7 @@ class MusterCallback(TrainerCallback):
             best = saved["best_model_checkpoint"]
             # Version 0.3 went on to save the state from which the path was missing.
             if not best and (number := saved.get("best_global_step")):
-                best = locate_step(number, f"{FOLDER}/checkpoint-{number}", self._resume)
+                best = locate_step(number, folder_of_step(number), self._resume)
 
         best = next(filter(None, values_of_all_ranks(best)), None)
         if best and not state.best_model_checkpoint:
@@ -132,25 +124,11 @@ class MusterCallback(TrainerCallback):
         state.best_model_checkpoint = best and locate(best, self._resume)
 
     def _load_best(self) -> None:
-        """Without the weights, the Trainer would only warn, and keep those of the last step."""
         state = self._trainer.state
         stored = state.best_model_checkpoint
-        folder = distribute(stored, self._resume, skip=NOT_FOR_LOADING)
-        if not folder or not self._may_have_weights(Path(folder)):
-            raise Error(
-                f"load_best_model_at_end needs the weights in {stored}, but no node of the job has "
-                "them; restore that folder on one node, or resume without load_best_model_at_end "
-                "to end with the last weights"
-            )
-        state.best_model_checkpoint = folder
+        state.best_model_checkpoint = distribute_best(stored, self._resume, self._load_weights)
         self._has_weights_of_step = False
         self._load_weights()
-
-    def _may_have_weights(self, folder: Path) -> bool:
-        # A subclass with its own loader may use any file names.
-        if getattr(self._load_weights, "__func__", None) is not Trainer._load_best_model:
-            return True
-        return any(any(folder.glob(pattern)) for pattern in _WEIGHT_PATTERNS)
 
     def _save_now(self, *, in_background: bool = False) -> None:
         self._save(self._trainer.model_wrapped, None, in_background=in_background)

@@ -2,8 +2,9 @@
 
 FRAMEWORK is transformers, lightning or pytorch_lightning. Generation N of a job suffers the N-th
 FAULT, which is FOLD:EVENT:STEP. The events are `step`, `save` (after the script's own), `commit`
-(within Muster's save) and `end`, at which a rank is killed, and `slow`, from which the training
-crawls until it is stopped. The result of each fold is printed as a line of JSON.
+(within Muster's save) and `end`, at which a rank is killed; `signal`, at which the script ends its
+training because of SIGUSR1 and is then killed; and `slow`, from which the training crawls until it
+is stopped. The result of each fold is printed as a line of JSON.
 
 The folds differ only in their data and their folders. With SKIP=1, a finished fold is skipped.
 """
@@ -26,11 +27,15 @@ LOCAL_SIZE = int(os.environ.get("LOCAL_WORLD_SIZE", SIZE))
 GENERATION = int(os.environ.get("MUSTER_GENERATION", "1"))
 FAULT = [*sys.argv[2:], None][min(GENERATION, len(sys.argv) - 1) - 1]
 EPOCHS, STEPS_PER_EPOCH = 4, 6
+signals = []
+signal.signal(signal.SIGUSR1, lambda number, _: signals.append(number))
 
 
 def reach(fold, event, step):
     if f"{fold}:{event}:{step}" == FAULT and RANK == 0:
         os.kill(os.getpid(), signal.SIGKILL)
+    if event == "step" and f"{fold}:signal:{step}" == FAULT:
+        signal.raise_signal(signal.SIGUSR1)
     slow_from = (FAULT or "").partition(f"{fold}:slow:")[2]
     if event == "step" and slow_from and step >= int(slow_from):
         print(f"crawls in generation {GENERATION}", flush=True)
@@ -70,6 +75,7 @@ def train_transformers(fold):
     class Faults(transformers.TrainerCallback):
         def on_step_end(self, args, state, control, **_):
             reach(fold, "step", state.global_step)
+            control.should_training_stop |= bool(signals)
 
         def on_save(self, args, state, control, **_):
             saved_steps.append(state.global_step)
@@ -140,6 +146,7 @@ def train_lightning(fold):
         def on_train_batch_end(self, outputs, batch, index):
             if index % 2:
                 reach(fold, "step", self.global_step)
+                self.trainer.should_stop |= bool(signals)
 
         def validation_step(self, batch):
             self.log("loss", self.model(**batch)["loss"], sync_dist=True)
@@ -194,6 +201,8 @@ for fold in (1, 2):
     finished = Path(f"fold-{fold}.json")
     if not (os.environ.get("SKIP") and finished.exists()):
         result = {**train(fold), "random": torch.rand(1).item()}
+        if signals:
+            os.kill(os.getpid(), signal.SIGKILL)
         if RANK == 0:
             finished.write_text(json.dumps(result))
         if SIZE > 1:

@@ -30,7 +30,7 @@ macro_rules! sources {
 }
 
 const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 46] = sources![
+const MODULE_SOURCES: [(&str, &str); 47] = sources![
     "muster":
     "__init__.py",
     "_addresses.py",
@@ -69,6 +69,7 @@ const MODULE_SOURCES: [(&str, &str); 46] = sources![
     "_selection.py",
     "_session.py",
     "_shards.py",
+    "_signals.py",
     "_space.py",
     "_trainer_files.py",
     "_trainer_snapshot.py",
