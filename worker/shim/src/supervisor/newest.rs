@@ -4,11 +4,13 @@
 //! keeps the modification times of files, so all replicas choose the same match.
 
 use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::{expand, value_of};
 use muster_model::{PatternScope, RestartArguments, Template, matches_name};
+use rustix::io::Errno;
 
 use super::Supervisor;
 use crate::failure::Failure;
@@ -57,12 +59,19 @@ impl Supervisor {
         }
         let scope = PatternScope::of(&self.launch.spec.role.pod.annotations).unwrap_or_default();
         let mut unmatched = Vec::new();
+        let mut failure = None;
         let find = |pattern: &str| {
-            let found = newest(Path::new(&program.directory), pattern, &scope);
-            unmatched.extend(found.is_none().then(|| pattern.to_owned()));
-            found
+            match newest(Path::new(&program.directory), pattern, &scope) {
+                Ok(Some(path)) => return Some(path),
+                Ok(None) => unmatched.push(pattern.to_owned()),
+                Err(error) => failure = Some(format!("cannot search for {pattern}: {error}")),
+            }
+            None
         };
         let words = self.namespaces.within(index, || arguments.resolve(find));
+        if let Some(failure) = failure {
+            return Err(Failure::transient(failure));
+        }
         for pattern in unmatched {
             self.control.notice(format!(
                 "nothing that the job has written matches {pattern}, so that argument is left out"
@@ -75,40 +84,63 @@ impl Supervisor {
 }
 
 /// Returns the match that the job has written last.
-fn newest(directory: &Path, pattern: &str, scope: &PatternScope) -> Option<String> {
+fn newest(directory: &Path, pattern: &str, scope: &PatternScope) -> io::Result<Option<String>> {
     let mut paths = vec![PathBuf::new()];
     for part in Path::new(pattern).iter().filter_map(|part| part.to_str()) {
-        let matches_in = |parent: &PathBuf| {
+        for parent in std::mem::take(&mut paths) {
             if !part.contains('*') {
-                return vec![parent.join(part)];
+                paths.push(parent.join(part));
+                continue;
             }
-            let entries = fs::read_dir(directory.join(parent)).into_iter().flatten().flatten();
-            let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-            names.filter(|name| matches_name(part, name)).map(|name| parent.join(name)).collect()
-        };
-        paths = paths.iter().flat_map(matches_in).collect();
+            let names = names_in(&directory.join(&parent))?;
+            let matching = names.iter().filter(|name| matches_name(part, name));
+            paths.extend(matching.map(|name| parent.join(name)));
+        }
     }
 
-    let dated = paths.into_iter().filter_map(|path| {
-        let time = last_write(&directory.join(&path), scope, MAX_DEPTH)?;
-        // On a file system with coarse times, checkpoint-1000 follows checkpoint-900.
-        Some((time, path.as_os_str().len(), path))
-    });
-    dated.max()?.2.into_os_string().into_string().ok()
+    let mut latest = None;
+    for path in paths {
+        if let Some(time) = last_write(&directory.join(&path), scope, MAX_DEPTH)? {
+            // On a file system with coarse times, checkpoint-1000 follows checkpoint-900.
+            latest = latest.max(Some((time, path.as_os_str().len(), path)));
+        }
+    }
+    Ok(latest.map(|(_, _, path)| path.to_string_lossy().into_owned()))
 }
 
 /// Returns when the job last wrote a file at or below `path`. The time of a directory itself only
 /// tells when it was copied.
-fn last_write(path: &Path, scope: &PatternScope, depth: u32) -> Option<i64> {
-    let metadata = fs::metadata(path).ok()?;
+fn last_write(path: &Path, scope: &PatternScope, depth: u32) -> io::Result<Option<i64>> {
+    let Some(metadata) = if_accessible(fs::metadata(path))? else { return Ok(None) };
     if metadata.is_dir() {
-        let depth = depth.checked_sub(1)?;
-        let entries = fs::read_dir(path).ok()?.flatten();
-        return entries.filter_map(|entry| last_write(&entry.path(), scope, depth)).max();
+        let Some(depth) = depth.checked_sub(1) else { return Ok(None) };
+        let mut latest = None;
+        for name in names_in(path)? {
+            latest = latest.max(last_write(&path.join(name), scope, depth)?);
+        }
+        return Ok(latest);
     }
-    let time = metadata.mtime().checked_mul(1_000_000_000)?.checked_add(metadata.mtime_nsec())?;
+    let time = metadata.mtime().saturating_mul(1_000_000_000).saturating_add(metadata.mtime_nsec());
     let is_new = u64::try_from(time / 1_000_000).is_ok_and(|millis| millis >= scope.since.0);
-    (is_new && !scope.sent_times.contains(&time)).then_some(time)
+    Ok((is_new && !scope.sent_times.contains(&time)).then_some(time))
+}
+
+/// Leaves out the names that cannot be an argument, because they are not UTF-8.
+fn names_in(directory: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in if_accessible(fs::read_dir(directory))?.into_iter().flatten() {
+        names.extend(entry?.file_name().into_string());
+    }
+    Ok(names)
+}
+
+/// What is missing or forbidden is no match. Any other error may hide the checkpoint, and the
+/// program would then start from the beginning.
+fn if_accessible<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result.as_ref().map_err(Errno::from_io_error) {
+        Err(Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::ACCESS)) => Ok(None),
+        _ => result.map(Some),
+    }
 }
 
 #[cfg(test)]
@@ -131,9 +163,11 @@ mod tests {
         fs::create_dir(folder.path().join("out/c-1100")).unwrap();
         let scope = PatternScope { since: Timestamp(10_000), sent_times: [30_000_000_000].into() };
 
-        let find = |pattern| newest(folder.path(), pattern, &scope);
+        let find = |pattern| newest(folder.path(), pattern, &scope).unwrap();
         assert_eq!(find("out/c-*").as_deref(), Some("out/c-1000"));
         assert_eq!(find("*/c-9*/state").as_deref(), Some("out/c-900/state"));
         assert_eq!(find("out/c-5*"), None);
+        assert_eq!(find("out/*/state/*"), None);
+        assert!(newest(folder.path(), &"n".repeat(300), &scope).is_err());
     }
 }
