@@ -138,6 +138,9 @@ fn without_a_provider_a_token_or_an_invitation_is_pasted() {
     let link = printed.split_whitespace().find(|word| word.contains("#/invitation/")).unwrap();
     let other_cluster = format!("--ca-fingerprint={}", "ab".repeat(32));
     assert_fails(&laptop.muster(&["login", link, &other_cluster]), "another cluster");
+    let homeless = Laptop::new();
+    fs::write(homeless.0.path().join("muster"), "").unwrap();
+    assert_fails(&homeless.muster(&["login", link]), "cannot be saved");
     assert!(laptop.muster(&["login", link]).ok().stdout.contains("as ada"));
     assert_fails(&paste(link), "invitation");
     laptop.muster(&["whoami"]).ok();

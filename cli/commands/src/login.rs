@@ -56,6 +56,17 @@ impl Login {
         })
     }
 
+    /// Fails unless a login can be saved.
+    pub(crate) fn check_writable() -> Result<(), Failure> {
+        let probe = Self::required_path()?.with_extension(format!("{}.tmp", std::process::id()));
+        write_private(&probe, "").map_err(|error| {
+            Failure::usage(format!(
+                "the login cannot be saved: {error}; set XDG_CONFIG_HOME to a folder of your own"
+            ))
+        })?;
+        Ok(std::fs::remove_file(probe)?)
+    }
+
     /// The file with the user's key and certificate.
     pub(crate) fn certificate_path() -> Result<PathBuf, Failure> {
         Ok(Self::required_path()?.with_extension(CERTIFICATE_EXTENSION))

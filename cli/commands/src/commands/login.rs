@@ -204,6 +204,8 @@ async fn log_in_with_token(
         if args.certificate {
             return Err(Failure::usage("--certificate needs a token, not an invitation"));
         }
+        // An invitation works only once.
+        Login::check_writable()?;
         let reply = client.redeem_invitation(&login.token, 0, "muster login").await?;
         login.token = reply.token;
         login.expires = reply.expires.and_then(|millis| i64::try_from(millis / 1000).ok());
