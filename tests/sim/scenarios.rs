@@ -146,7 +146,7 @@ fn a_member_that_is_wrong_about_the_leaders_death_deposes_nobody() {
 }
 
 #[test]
-#[ignore = "verify: simulates many faults"]
+#[ignore = "long: simulates many faults"]
 fn gangs_resume_from_whole_checkpoints_while_ranks_agents_and_leaders_die() {
     let rates = Rates {
         member_crash: 60,

@@ -66,6 +66,7 @@ fn nothing_expires_without_a_policy_and_each_period_applies_to_its_own_kind() {
 }
 
 #[test]
+#[ignore = "long: creates over a thousand jobs"]
 fn the_oldest_jobs_are_archived_and_still_belong_to_their_run() {
     let (mut member, mut node, step) = with_finished_run();
     for number in 0..1_150 {

@@ -61,7 +61,7 @@ fn a_build_leaves_modules_that_it_does_not_import_for_later() {
 }
 
 #[test]
-#[ignore = "verify: builds a Python environment"]
+#[ignore = "long: builds a Python environment"]
 fn an_interrupted_compilation_continues_and_its_result_counts_in_the_size() {
     let fixture = offline_store();
     let built = fixture.ensure("").unwrap();

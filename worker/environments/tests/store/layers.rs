@@ -112,7 +112,7 @@ fn a_layer_may_lie_anywhere_and_its_pip_still_installs_into_it() {
 }
 
 #[test]
-#[ignore = "verify: builds a Python environment"]
+#[ignore = "long: builds a Python environment"]
 fn scripts_of_the_environment_run_with_the_layers_python() {
     let fixture = TestStore::on(Machine::from_variables(crate::support::this_machine()));
     let base = fixture.ensure("").expect("an environment");
