@@ -11,7 +11,7 @@ use muster_folders::{EntryKind, List, Scan};
 use muster_launch::repetition::{self, Repetition};
 use muster_model::annotations::{FOLDER, JobOptions, RUN, WORKSPACE, Workspace};
 use muster_model::run_record::{Code, LeftOut, Python, RunRecord, SoftwareSource};
-use muster_model::{ErrorCode, RunNumber};
+use muster_model::{ErrorCode, MetaField, ObjectMeta, RELATIVE_TARGET, RunNumber};
 use muster_shim::installed::{SearchPath, python_at};
 use serde_json::Value;
 
@@ -67,7 +67,7 @@ pub(super) async fn run(global: &Global, args: &Run, run: &str) -> Result<ExitCo
     let explicit_name = args.program.name.as_deref();
     let program = RunNumber::split(&record.name).0.trim_end_matches(NAME_SUFFIX);
     let name = explicit_name.map_or_else(|| format!("{program:.40}{NAME_SUFFIX}"), str::to_owned);
-    manifest["metadata"]["name"] = name.as_str().into();
+    manifest.set_meta(MetaField::Name, name.as_str());
     if JobOptions::of(&manifest).run.is_some() {
         annotate(&mut manifest, RUN, name.clone());
     }
@@ -110,7 +110,7 @@ fn check_options(args: &Run) -> Result<(), Failure> {
 
 fn check_record(record: &RunRecord) -> Result<(), Failure> {
     let RunRecord { name, manifest, code, .. } = record;
-    if let Some(owner) = manifest["metadata"]["ownerReferences"][0]["kind"].as_str()
+    if let Some(owner) = manifest.owner().map(|owner| owner.kind)
         && owner != "Trial"
     {
         return Err(Failure::usage(format!("{name} is part of a {owner}; run that again instead")));
@@ -287,9 +287,11 @@ fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf]) {
         inputs.push("the files of its directory, so the workspace is empty".into());
     }
     let mut left_out = record.left_out.clone();
+    let mounted = record.mounts.keys().filter_map(|target| target.split_once(RELATIVE_TARGET));
+    let provided: Vec<_> = mounted.map(|(_, path)| path.into()).chain(share.to_vec()).collect();
     left_out.paths.retain(|path| {
         let path = record.left_out.seen_from_directory(path.as_ref());
-        !share.iter().any(|shared| path.starts_with(shared))
+        !provided.iter().any(|provided| path.starts_with(provided))
     });
     if let Some(paths) = left_out.describe(usize::MAX) {
         inputs.push(format!("{paths} (--share PATH adds one from this directory)"));
@@ -336,7 +338,7 @@ async fn create(
             _ if is_name_explicit => return Err(failure),
             _ => {
                 number += 1;
-                document["metadata"]["name"] = format!("{name}-{number}").into();
+                document.set_meta(MetaField::Name, format!("{name}-{number}"));
             }
         }
     }
