@@ -4,20 +4,24 @@ use std::collections::BTreeSet;
 
 use muster_apiserver::Caller;
 use muster_controllers::{RunProgress, run_progress};
+use muster_folders::Digest;
 use muster_model::Uid;
 use muster_model::run_record::Code;
 use muster_model::secrets::value_without_secrets;
-use muster_pipelines::{TaskProgress, TaskState};
+use muster_pipelines::{PipelineSpec, TaskProgress, TaskState};
 use muster_state::State;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{Facts, MAX_COMPARED_RUNS, Section, compare, hidden, readable_code};
+use super::{Facts, MAX_COMPARED_RUNS, Section, compare, hidden, internal, readable_code};
 use crate::run::{self, task_label};
 use crate::subject::{Result, Subject};
 use crate::view::View;
 
 /// Further steps of a run are left out once it has this many values.
 const MAX_COMPARED_VALUES: usize = 2000;
+/// How much of the digest of a step's program is shown.
+const SHOWN_DIGITS: usize = 12;
 /// Maximum number of artifacts per run whose curves and matrices are drawn.
 const MAX_PLOTS: usize = 8;
 /// The metadata of `ClassificationMetrics` that is drawn instead of listed.
@@ -57,6 +61,8 @@ pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result
         facts.add(Section::Parameters, format!("parameter {name}"), text(&value));
     }
 
+    add_programs(&mut facts, PipelineSpec::deserialize(&run.spec.pipeline_spec).map_err(internal)?);
+
     let mut labels = BTreeSet::new();
     for task in &run.progress.tasks {
         let Some(step) = &task.step else { continue };
@@ -81,6 +87,18 @@ pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result
         }
     }
     Ok(facts)
+}
+
+/// The source of a Python component is in its command, and not among the run's files.
+fn add_programs(facts: &mut Facts, spec: PipelineSpec) {
+    for (label, executor) in spec.deployment_spec.executors {
+        let Some(container) = executor.container else { continue };
+        // The SDK names an executor after its component.
+        let label = label.strip_prefix("exec-").unwrap_or(&label);
+        let digest = Digest::of([container.command, container.args].concat().join("\0").as_bytes());
+        facts.add(Section::Code, format!("{label}: program"), &digest.digits()[..SHOWN_DIGITS]);
+        facts.add(Section::Environment, format!("{label}: image"), container.image);
+    }
 }
 
 /// Artifact URIs are left out, because they differ between any two runs.
