@@ -1,9 +1,10 @@
 //! Recording, comparing and repeating runs in place.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use muster_tests::{Job, Members, Outcome, Role, ShellPipeline, has_programs, until};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::Project;
@@ -180,11 +181,12 @@ fn pipeline_runs_differ_in_the_inputs_and_the_curves_of_steps() {
     for (name, rate) in [("a", 0.1), ("b", 0.5)] {
         spec["root"]["dag"]["tasks"]["fit"]["inputs"]["parameters"]["lr"] =
             json!({"runtimeValue": {"constant": rate}});
+        spec["deploymentSpec"]["executors"]["fit"]["container"]["args"] = json!([name]);
         project.write("pipeline.yaml", &spec.to_string());
         muster(&project, &format!("pipeline run pipeline.yaml --name {name}")).ok();
     }
     for command in ["diff a b", "pipeline compare a b"] {
-        let rows = ["fit: input lr 0.1 0.5", "fit: last loss 0.11 0.51"];
+        let rows = ["fit: input lr 0.1 0.5", "fit: last loss 0.11 0.51", "fit: program"];
         assert_has(&muster(&project, command).ok().stdout, &rows);
     }
 
@@ -275,4 +277,32 @@ fn a_key_is_in_no_view_and_its_files_keep_their_other_lines() {
     let repeated = muster(&project, "run --from fit@1").ok();
     assert_has(&repeated.stdout, &["lr: 0.1", "api_key: REDACTED"]);
     assert_has(&repeated.stderr, &["secrets in config.yaml"]);
+}
+
+#[test]
+fn after_an_interrupt_a_manifest_is_resumed_unless_its_code_was_edited() {
+    for workspace in ["private", "shared"] {
+        // Neither its result, which looks like settings, nor a secret is an edit.
+        let script = "echo $$ > result.json; echo start $MUSTER_GENERATION; exec sleep 1000";
+        let project = Project::new("fit.sh", script);
+        project.write("db.yaml", "password: private\n");
+        project.write("result.json", "0\n");
+        let manifest = Job::shell("fit", 0, "sh fit.sh").write(&project.folder);
+        let words = ["run", "--workspace", workspace, manifest.to_str().unwrap()];
+        let interrupt = |generation: u32| {
+            let mut command = project.instance.command(&words);
+            let child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+            project.instance.wait_for_phase("fit", "Running");
+            project.instance.wait_for_logs("fit", &format!("start {generation}"), 1);
+            kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+            let outcome = Outcome::of(child.wait_with_output().unwrap());
+            assert_has(&outcome.stderr, &["this is fit@1;"]);
+        };
+
+        interrupt(1);
+        interrupt(2);
+        project.write("fit.sh", "echo corrected");
+        assert_has(&project.instance.muster(&words).ok().stderr, &["this is fit@2;"]);
+        assert_has(&muster(&project, "diff fit@1 fit").ok().stdout, &["+echo corrected"]);
+    }
 }

@@ -11,7 +11,7 @@ use muster_launch::git;
 use muster_launch::manifest::TrainingSpec;
 use muster_model::annotations::JobOptions;
 use muster_model::run_record::RunRecord;
-use muster_model::{ErrorCode, InvalidSwitch, parse_switch};
+use muster_model::{ErrorCode, InvalidSwitch, ObjectMeta, parse_switch};
 use tokio::task::spawn_blocking;
 
 use super::folder;
@@ -40,6 +40,8 @@ pub(crate) struct Recording(Vec<Project>);
 struct Project {
     directory: PathBuf,
     is_sent: bool,
+    /// False for a sent folder whose sources must not be read.
+    is_read: bool,
     /// Where the digests of scanned files are kept.
     caches: PathBuf,
     /// The jobs that run in it. An empty name stands for one that is chosen later.
@@ -100,9 +102,8 @@ impl Recording {
             let is_sent = manifest.folder.is_some() || options.sent_folder().is_some();
             let is_job = job["kind"].as_str().is_some_and(is_job);
             if is_job && (is_sent || names_code_in(job, &directory)) {
-                let namespace = job["metadata"]["namespace"].as_str().unwrap_or(&global.namespace);
-                let name = job["metadata"]["name"].as_str().unwrap_or_default();
-                self.add(namespace, name, &directory, is_sent);
+                let namespace = job.namespace().unwrap_or(&global.namespace);
+                self.add(namespace, job.name(), &directory, is_sent);
             }
         }
     }
@@ -134,6 +135,7 @@ impl Recording {
             self.0.push(Project {
                 directory,
                 is_sent,
+                is_read: false,
                 caches: PathBuf::new(),
                 jobs: Vec::new(),
                 request,
@@ -166,6 +168,7 @@ impl Recording {
                 continue;
             };
             let reading = async {
+                project.is_read = true;
                 project.caches = data_dir(global)?.join("folders");
                 project.read(client, root).await
             };
@@ -177,11 +180,21 @@ impl Recording {
         Self(projects)
     }
 
+    /// Returns the directory whose code is recorded for a job of a manifest.
+    pub(crate) fn directory_of(&self, job: &str) -> Option<&Path> {
+        Some(&self.project_of(job).filter(|project| project.is_read)?.directory)
+    }
+
+    fn project_of(&self, job: &str) -> Option<&Project> {
+        self.0.iter().find(|project| project.jobs.iter().any(|name| name == job))
+    }
+
     /// Attaches the code to jobs that have just been created or resumed.
     pub(crate) async fn attach(&self, client: &Client, jobs: &[api::Ref]) {
         for job in jobs.iter().filter(|job| is_job(&job.kind)) {
-            let with = |name: &str| self.0.iter().find(|it| it.jobs.iter().any(|it| it == name));
-            let Some(project) = with(&job.name).or(with("")) else { continue };
+            let Some(project) = self.project_of(&job.name).or(self.project_of("")) else {
+                continue;
+            };
             if let Err(failure) = Box::pin(project.attach(client, job)).await {
                 warn(&failure);
             }

@@ -42,7 +42,7 @@ pub(super) async fn run(global: &Global, args: &Diff) -> Result<ExitCode, Failur
             let runs = vec![first, find(&client, global, second).await?];
             compare(&client, runs, String::new()).await?
         }
-        None => compare_with_folder(&client, global, first).await?,
+        None => compare_with_folder(&client, global, first, &std::env::current_dir()?).await?,
     };
 
     let files = comparison.code.iter().flat_map(|changes| &changes.files);
@@ -86,13 +86,13 @@ async fn compare(
     decode(&reply.map_err(explain_old_coordinator)?.json)
 }
 
-async fn compare_with_folder(
+pub(super) async fn compare_with_folder(
     client: &Client,
     global: &Global,
     run: api::RunName,
+    directory: &Path,
 ) -> Result<Comparison, Failure> {
-    let sources =
-        recording::send_sources(client, global, &std::env::current_dir()?, run.clone()).await?;
+    let sources = recording::send_sources(client, global, directory, run.clone()).await?;
     let mut comparison = compare(client, vec![run], sources.code).await?;
     if comparison.runs.len() == 1 {
         let message = "a comparison with the working folder needs a coordinator of version 0.6";

@@ -5,6 +5,7 @@ pub(crate) mod argument_order;
 pub(super) mod attachments;
 mod configuration;
 mod earlier_run;
+mod edits;
 mod existing;
 pub(crate) mod experiment;
 pub(super) mod known_names;
@@ -290,9 +291,9 @@ async fn submit_and_follow(
     }
 
     let ended = follow(reconnect, &jobs, args, interrupts.clone()).await?;
-    if matches!(origin, Origin::Files(Source::Program)) {
-        for (job, ended) in jobs.iter().zip(&ended) {
-            let is_interrupted = matches!(ended, Ended::Interrupted);
+    for (job, ended) in jobs.iter().zip(&ended) {
+        let is_interrupted = matches!(ended, Ended::Interrupted);
+        if is_interrupted || matches!(origin, Origin::Files(Source::Program)) {
             notes::record(client, &reconnect.global, job, is_interrupted).await;
         }
     }
@@ -373,8 +374,8 @@ async fn delete_all(client: &Client, global: &Global, jobs: &[api::Ref]) -> Resu
     Ok(())
 }
 
-/// Creates the jobs of a manifest. An existing job of the same name is replaced if it has ended,
-/// and followed if it is running with the same manifest; otherwise this fails.
+/// Creates the jobs of a manifest. An existing job of the same name is replaced if it has ended
+/// or was edited after Ctrl-C, and followed if it is running with the same manifest.
 async fn create(
     client: &Client,
     global: &Global,
@@ -403,7 +404,17 @@ async fn create(
         for job in existing {
             match delete_ended(client, global, &job).await? {
                 Existing::Gone => any_deleted = true,
-                Existing::Suspended => suspended.push(job),
+                Existing::Suspended => {
+                    let edited =
+                        edits::follow_interruption(client, global, manifest, recording, &job);
+                    if Box::pin(edited).await? {
+                        node_files::save(client, global, &job).await?;
+                        replace(client, &job, "interrupted, and edited since").await?;
+                        any_deleted = true;
+                    } else {
+                        suspended.push(job);
+                    }
+                }
                 Existing::Active => {}
             }
         }
@@ -460,7 +471,11 @@ async fn attach(
     let jobs = jobs_of(reply.applied);
     for job in jobs.iter().filter(|job| !created.contains(job)) {
         if suspended.contains(job) {
-            print_message(format!("resuming {}", job.name))
+            print_message(format!(
+                "resuming {0} with the files and checkpoints that it has written; to start from \
+                 the beginning, first run `muster delete {0}`",
+                job.name
+            ))
         } else {
             print_message(format!("{} is already running; following it", job.name))
         }

@@ -79,7 +79,10 @@ impl Configuration {
             if !IGNORED_VARIABLES.contains(&name) {
                 let source = match &variable["valueFrom"] {
                     Value::Null => variable["value"].as_str().unwrap_or_default().to_owned(),
-                    reference => reference.to_string(),
+                    // A stored pod has an `apiVersion` here, which a manifest may leave out.
+                    reference => {
+                        reference.pointer("/fieldRef/fieldPath").unwrap_or(reference).to_string()
+                    }
                 };
                 self.variables.insert((name.to_owned(), source));
             }
