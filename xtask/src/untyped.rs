@@ -18,7 +18,7 @@ struct Habit {
 const HABITS: [Habit; 3] = [
     Habit {
         name: "JSON look-ups",
-        limit: 3095,
+        limit: 2278,
         pattern: r#"(?x) [[:word:])\]?] \[" | \.pointer(_mut)?\("
             | \.get(_mut)?\("[^"]*"\) [?[:space:]]* \.(as_|and_then\(Value::)"#,
         advice: "deserialize the fields into a struct",
@@ -31,7 +31,7 @@ const HABITS: [Habit; 3] = [
     },
     Habit {
         name: "failed reads taken as empty",
-        limit: 87,
+        limit: 79,
         pattern: r"(?x) (read|read_dir|read_to_string|from_str|from_slice|from_value) (::<[^(]*>)?
             \( ([^();] | \( ([^();] | \([^();]*\))* \))* \)
             ([[:space:])] | \.await | \.ok\(\))*
