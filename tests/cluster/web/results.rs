@@ -110,7 +110,7 @@ fn a_remote_editor_starts_runs_reads_their_artifacts_and_schedules_them() {
     tab.wait_for_text("h1", "Succeeded");
     tab.run(&format!("location.hash += '?with=' + {first}"));
     tab.wait_for_text("tbody tr:first-child", "parameter epochs\t5\t3");
-    tab.wait_for_text("summary", "2 values are equal");
+    tab.wait_for_text("summary", "4 values are equal");
 
     start("cron", "0 3 1 1 *");
     tab.wait_for_text("h1", "next run in");
