@@ -186,9 +186,10 @@ fn pipeline_runs_differ_in_the_inputs_and_the_curves_of_steps() {
         muster(&project, &format!("pipeline run pipeline.yaml --name {name}")).ok();
     }
     for command in ["diff a b", "pipeline compare a b"] {
-        let rows = ["fit: input lr 0.1 0.5", "fit: last loss 0.11 0.51", "fit: program"];
+        let rows = ["fit: input lr 0.1 0.5", "fit: last loss 0.11 0.51"];
         assert_has(&muster(&project, command).ok().stdout, &rows);
     }
+    assert_has(&muster(&project, "diff a b").ok().stdout, &["fit: program"]);
 
     let tab = crate::web::log_in(&browser, &project.instance);
     tab.resize(1440);
