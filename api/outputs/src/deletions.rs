@@ -76,13 +76,20 @@ mod tests {
         let file = Kind::File { size: 1 };
         let shards = [("a", Kind::Directory, 0), ("a/1", file.clone(), 10), ("a/2", file, 20)];
         let other = copy("other", 2, &shards);
-        for (generation, time, remaining) in
-            [(2, 30, 0), (2, 15, 3), (1, 30, 3), (2, Deletion::AT_START, 3), (3, 1, 0)]
+        let start = Deletion::AT_START;
+        for (generation, time, remaining, unseen) in
+            [(2, 30, 0, 3), (2, 15, 3, 0), (1, 30, 3, 0), (2, start, 3, 0), (3, start, 0, 0)]
         {
             let first = copy("first", generation, &[("a", Kind::Deleted, time)]);
-            assert_eq!(combine(&[listing(&first), listing(&other)]).len(), remaining);
+            let combined = combine(&[listing(&first), listing(&other)]);
+            assert_eq!((combined.outputs.len(), combined.remains.len()), (remaining, unseen));
             let chosen = choose(&[&first, &other], &[]).into_values();
             assert_eq!(chosen.filter(|it| it.version.kind != Kind::Deleted).count(), remaining);
         }
+
+        // A restart has given the first node one of the files, so the program has deleted that.
+        let first = copy("first", 3, &[("a", Kind::Deleted, 30), ("a/1", Kind::Deleted, 0)]);
+        let remains = combine(&[listing(&first), listing(&other)]).remains;
+        assert_eq!(Vec::from_iter(remains.iter().map(|it| &it.location.path)), [Path::new("a/2")]);
     }
 }

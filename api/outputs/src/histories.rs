@@ -186,7 +186,7 @@ impl Cluster {
 
         let listings: Vec<_> = holders.iter().map(|node| self.nodes[*node].listing()).collect();
         let names: Vec<&str> = listings.iter().map(|listing| &*listing.writer).collect();
-        let outputs = combine(&listings);
+        let outputs = combine(&listings).outputs;
         let mut files = Files::new();
         for (output, place) in outputs.iter().zip(place(&outputs, &names, Rivals::Keep)) {
             let (content, _) = &self.nodes[holders[output.nodes[0]]].files[&output.location.path];

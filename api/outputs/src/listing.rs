@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use muster_model::{Fence, Generation};
 
+use crate::Deletion;
 use crate::versions::{Absorbed, Kind, Version};
 
 /// The name for what a job wrote next to its copy of the folder, as with `../out`.
@@ -94,16 +95,28 @@ impl Output {
     }
 }
 
-/// Returns the current versions of all paths, sorted by their locations. The versions of one path
-/// have the order of `nodes`, which starts with that of rank 0.
-pub fn combine(nodes: &[NodeListing]) -> Vec<Output> {
-    let mut paths: BTreeMap<&Location, Vec<(usize, &Held)>> = BTreeMap::new();
+/// The current versions of all paths, sorted by their locations.
+#[derive(Debug)]
+pub struct Combined {
+    pub outputs: Vec<Output>,
+    /// What nodes still have in folders that another node has removed without having seen it. A
+    /// shared folder would have lost it to a recursive removal, but not to `rmdir`.
+    pub remains: Vec<Output>,
+}
+
+/// The entries of each path, with the positions of their nodes.
+type Candidates<'n> = BTreeMap<&'n Location, Vec<(usize, &'n Held)>>;
+
+/// The versions of one path have the order of `nodes`, which starts with that of rank 0.
+pub fn combine(nodes: &[NodeListing]) -> Combined {
+    let mut paths = Candidates::new();
     for (position, node) in nodes.iter().enumerate() {
         for held in &node.entries {
             paths.entry(&held.location).or_default().push((position, held));
         }
     }
 
+    let mut removed = Candidates::new();
     let entries = nodes.iter().flat_map(|node| &node.entries);
     for deletion in entries.filter(|held| held.version.is_logged_deletion()) {
         let Location { area, path } = &deletion.location;
@@ -115,11 +128,21 @@ pub fn combine(nodes: &[NodeListing]) -> Vec<Output> {
         if written.all(|held| is_gone(held) || held.version.precedes(&deletion.version)) {
             let locations: Vec<&Location> = inside.iter().map(|(it, _)| **it).collect();
             for location in locations {
-                paths.remove(location);
+                let entry = paths.remove_entry(location);
+                // The module means to discard all parts of a checkpoint.
+                if deletion.version.modified != Deletion::AT_START {
+                    removed.extend(entry);
+                }
             }
         }
     }
+    Combined {
+        outputs: current_versions(&paths, nodes),
+        remains: current_versions(&removed, nodes),
+    }
+}
 
+fn current_versions(paths: &Candidates<'_>, nodes: &[NodeListing]) -> Vec<Output> {
     let mut outputs = Vec::new();
     for candidates in paths.values() {
         let Some(latest) = candidates.iter().map(|(_, held)| held.precedence()).max() else {

@@ -27,8 +27,11 @@ fn folders_that_a_rank_or_the_user_has_deleted_are_gone_on_all_nodes() {
     let Some(cluster) = TeamCluster::up() else { return };
     cluster.write("train.py", ROTATING);
     let train = "--nodes 2 --image python -- python train.py";
-    let line = format!("run --fetch ../got {train}");
+    let line = format!("run --rm --fetch ../got {train}");
     assert_eq!(cluster.muster(&line.split(' ').collect::<Vec<_>>()).code, 1);
+    // The job stays, because rank 0 has never seen the other node's part of the first folder.
+    run(&cluster, "cp train/worker-1:out/1 ../remains");
+    assert_eq!(cluster.read("../remains/shard-False"), "weights");
     run(&cluster, "cp train:out ../first");
     assert_eq!(cluster.shell("ls ../first").ok().stdout, "2\n3\n");
 

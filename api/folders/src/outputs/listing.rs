@@ -12,8 +12,8 @@ use muster_model::Generation;
 use muster_outputs::moved::aside_folder;
 use muster_outputs::versions::{Absorbed, Kind, absorb};
 use muster_outputs::{
-    Area, Held, Location, NodeListing, Output, Rivals, TMP_FOLDER, combine, is_bookkeeping,
-    is_missed, place,
+    Area, Combined, Held, Location, NodeListing, Output, Rivals, TMP_FOLDER, combine,
+    is_bookkeeping, is_missed, place,
 };
 use muster_proto::v1 as wire;
 use muster_proto::v1::outputs_entry::Kind as WireKind;
@@ -52,6 +52,8 @@ pub struct JobNodes {
 #[derive(Debug, Clone)]
 pub struct Listing {
     pub outputs: Vec<Output>,
+    /// The files among [`Combined::remains`], if the whole job was listed.
+    remains: Vec<Output>,
     /// The nodes to which the outputs refer by position.
     pub nodes: Vec<Node>,
     /// How far each node's clock is known to be ahead of this machine's, in nanoseconds.
@@ -282,12 +284,14 @@ impl JobNodes {
             }
         }
 
-        let outputs = combine(&listings);
+        let Combined { outputs, mut remains } = combine(&listings);
+        remains.retain(|output| path.is_none() && is_shown(output));
         let removed_nodes = if self.has_copies { self.removed_nodes } else { 0 };
         let nodes = self.nodes.clone();
         Listing {
             doubts,
             outputs,
+            remains,
             nodes,
             clock_offsets,
             gaps,
@@ -488,6 +492,7 @@ impl Listing {
     /// Returns what every reader must tell the user, although the listing counts as complete.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.doubts.clone();
+        warnings.extend(self.remains_warning());
         for gap in &self.superseded {
             warnings.push(format!(
                 "{gap}; a restart has taken over that node's files, but not its /tmp, its caches \
@@ -506,6 +511,17 @@ impl Listing {
             ));
         }
         warnings
+    }
+
+    /// Names the files that are left out, although the program may not have meant to delete them.
+    pub fn remains_warning(&self) -> Option<String> {
+        let first = self.remains.first()?;
+        Some(format!(
+            "the outputs leave out {}, whose folder a rank has removed on another node; `muster cp \
+             JOB/{}:FOLDER .` copies what is left of a folder",
+            some_paths(&self.path_of(first), self.remains.len()),
+            self.nodes[first.nodes[0]].record.replica
+        ))
     }
 
     /// Names the files that are still those of the snapshot, which may hold an earlier run's

@@ -331,8 +331,8 @@ async fn submit_and_follow(
             let fetch = cp::fetch(client, job, to);
             let coverage = fetched::remember(&reconnect.global, to, fetch).await?;
             RunHistory::of(&reconnect.global, &job.namespace, &job.name)?.note_fetch(to)?;
-            if args.rm && coverage == cp::Coverage::SomeNodes {
-                node_files::report_kept(job, job);
+            if args.rm && coverage != cp::Coverage::Complete {
+                node_files::report_kept(job, job, coverage);
                 deletable.retain(|other| other != job);
             }
         }

@@ -19,9 +19,9 @@ use crate::exit::Failure;
 use crate::jobs::outputs::{Outputs, failure};
 use crate::output::{counted, print_message};
 
-/// Follows the name of a job for which the nodes keep no files.
-pub(super) const NO_OUTPUTS: &str = "had no private workspace (--workspace private), so its files \
-    are only where it wrote them, such as in a folder that the nodes share or on a volume";
+/// Follows the name of a job that has no outputs to copy as a whole.
+pub(super) const NO_OUTPUTS: &str = "had no private workspace (--workspace private), so it wrote \
+    its files in place, such as in a folder that the nodes share or on a volume";
 
 /// Checks before a run that the directory of `--fetch` can be created and written.
 pub(crate) fn check_destination(directory: &Path) -> Result<(), Failure> {
@@ -37,12 +37,14 @@ pub(crate) fn check_destination(directory: &Path) -> Result<(), Failure> {
     })
 }
 
-/// Which nodes a successful copy of all outputs has read.
+/// What a successful copy of all outputs has read. Only a complete one allows deleting the job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Coverage {
-    AllNodes,
-    /// A node that the copy can do without did not answer, so the job must not be deleted.
+    Complete,
+    /// A node that the copy can do without did not answer.
     SomeNodes,
+    /// Some nodes still have files in a folder that a rank has removed on another.
+    WithoutRemains,
 }
 
 /// Whether a copy from a shared workspace needs all nodes, which have only files from `/tmp`.
@@ -74,16 +76,19 @@ pub(super) async fn download_outputs(
     to: &Path,
     tmp: TmpOfShared,
 ) -> Result<(Option<Copied>, Coverage), Failure> {
-    let in_place = (None, Coverage::AllNodes);
+    let in_place = (None, Coverage::Complete);
     let Some(outputs) = Outputs::find(client, job, "").await? else {
         let Some(archives) = Archives::of(client, job).await? else { return Ok(in_place) };
         let files = archives.fetch(&directory(to)?, u64::MAX).await?;
-        return Ok((Some(Copied { files, bytes: 0 }), Coverage::AllNodes));
+        return Ok((Some(Copied { files, bytes: 0 }), Coverage::Complete));
     };
     let Some(mut listing) = outputs.list(job).await else { return Ok(in_place) };
 
-    let has_all_nodes = listing.require_all_nodes().is_ok();
-    let coverage = if has_all_nodes { Coverage::AllNodes } else { Coverage::SomeNodes };
+    let coverage = match (listing.require_all_nodes(), listing.remains_warning()) {
+        (Err(_), _) => Coverage::SomeNodes,
+        (Ok(()), Some(_)) => Coverage::WithoutRemains,
+        (Ok(()), None) => Coverage::Complete,
+    };
     if tmp == TmpOfShared::Optional && !outputs.nodes.has_copies {
         for gap in listing.gaps.extract_if(.., |gap| matches!(gap, Gap::Node { .. })) {
             print_message(format!("warning: {} may have left files in /tmp, but {gap}", job.name));

@@ -276,8 +276,8 @@ async fn clean_up(
     match (best_job, &args.fetch) {
         (Some(job), Some(to)) => {
             let coverage = fetched::remember(global, to, cp::fetch(client, job, to)).await?;
-            if args.rm && coverage == cp::Coverage::SomeNodes {
-                node_files::report_kept(experiment, job);
+            if args.rm && coverage != cp::Coverage::Complete {
+                node_files::report_kept(experiment, job, coverage);
                 return Ok(());
             }
         }

@@ -170,6 +170,11 @@ async fn save_to(
         return Ok(0);
     }
     listing.require_all_nodes().map_err(|error| outputs::failure(job, error))?;
+    if originals == Originals::AreDeleted
+        && let Some(reason) = listing.remains_warning()
+    {
+        return Err(io::Error::other(reason).into());
+    }
     if is_empty {
         return Ok(0);
     }
@@ -275,15 +280,24 @@ pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
     });
 }
 
-/// Tells the user that `--rm` leaves a job or an experiment, because `--fetch` has missed a node.
-pub(super) fn report_kept(object: &api::Ref, job: &api::Ref) {
+/// Tells the user that `--rm` leaves a job or an experiment, because `--fetch` may have missed
+/// files.
+pub(super) fn report_kept(object: &api::Ref, job: &api::Ref, coverage: cp::Coverage) {
     let name = &object.name;
     let option = namespace_option(job);
+    let reason = if coverage == cp::Coverage::WithoutRemains {
+        "the program may not have meant to delete the files that were left out. Copy those that \
+         you need"
+            .to_owned()
+    } else {
+        format!(
+            "a node that does not answer may have more files. When it is back, run `muster cp \
+             {option}job://{} DIRECTORY`",
+            job.name
+        )
+    };
     print_message(format!(
-        "warning: --rm keeps {name}, because a node that does not answer may have more files. \
-         When it is back, run `muster cp {option}job://{} DIRECTORY`, then `muster delete \
-         {option}{name}`",
-        job.name
+        "warning: --rm keeps {name}, because {reason}, then run `muster delete {option}{name}`"
     ));
 }
 
