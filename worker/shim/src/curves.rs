@@ -145,12 +145,12 @@ impl Recorder {
 
     /// Returns a value that changes whenever the curve of this name does.
     pub(crate) fn version(&self, name: &str) -> Option<(u16, u64)> {
-        self.tracks.get(name).map(Track::version)
+        self.find(name).map(Track::version)
     }
 
     /// Returns a curve as a metric of a trial.
     pub(crate) fn metric(&self, name: &str) -> Option<Metric> {
-        self.tracks.get(name)?.metric(name)
+        self.find(name)?.metric(name)
     }
 
     fn record_as(

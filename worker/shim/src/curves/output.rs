@@ -6,8 +6,8 @@ use muster_model::Timestamp;
 
 use super::bar::{Drawing, Shown};
 use super::diagnostics::Diagnostics;
-use super::printed::{self, Notation, Printed};
-use super::{Measurement, Recorder, Source, keywords, logged_name};
+use super::printed::{self, Notation, Printed, vocabulary};
+use super::{Measurement, Recorder, Source, Track, keywords, logged_name};
 use crate::collector::Lines;
 use crate::metrics::without_colours;
 
@@ -103,6 +103,18 @@ impl Recorder {
             self.rename(name, qualified(name, track.evaluation));
         }
         self.record_as(name, measurement, notation, evaluation);
+    }
+
+    /// Finds a curve by its name, or as the program spells it: `Test  RMSE` has the name `RMSE`, or
+    /// `test RMSE` if that is taken.
+    pub(super) fn find(&self, name: &str) -> Option<&Track> {
+        self.tracks.get(name).or_else(|| {
+            let (word, rest) = name.split_once(' ')?;
+            let evaluation = Some(vocabulary::evaluation(word)?);
+            let rest = rest.trim_start();
+            let plain = self.tracks.get(rest).filter(|track| track.evaluation == evaluation);
+            self.tracks.get(&qualified(rest, evaluation)).or(plain)
+        })
     }
 
     fn rename(&mut self, name: &str, qualified: String) {

@@ -107,6 +107,21 @@ fn a_name_gets_its_qualifier_only_if_curves_would_be_mixed() {
 }
 
 #[test]
+fn a_trial_finds_a_curve_as_the_program_spells_it() {
+    for earlier in ["", "global RMSE=2.5"] {
+        let mut lab = Lab::new(MAX_POINT_BYTES);
+        for line in [earlier, "Train RMSE : 1.5", "Test  RMSE : 0.5"] {
+            lab.recorder.line(NOW, line.as_bytes());
+        }
+        let value = |name| lab.recorder.metric(name).map(|metric| metric.latest.value);
+        for name in ["Test  RMSE", "Test RMSE", "test RMSE"] {
+            assert_eq!(value(name).as_deref(), Some("0.5"), "{name} after {earlier:?}");
+        }
+        assert_eq!(value("Val RMSE"), None);
+    }
+}
+
+#[test]
 fn messages_leave_a_curve_of_assigned_values_alone() {
     let output = "start, loss: 9.0\nstep=1 loss=2\nsaved (loss 2.0)\nstep=2 loss=1";
     assert_eq!(curves_of(output), "loss [2.0, 1.0] by step");

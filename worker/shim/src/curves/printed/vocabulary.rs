@@ -67,7 +67,7 @@ pub(crate) fn names_an_evaluation(name: &str) -> bool {
 }
 
 /// Returns a qualifier in lower case, unless it stands for the training.
-pub(super) fn evaluation(word: &str) -> Option<&'static str> {
+pub(crate) fn evaluation(word: &str) -> Option<&'static str> {
     let qualifier = QUALIFIERS.into_iter().find(|known| known.eq_ignore_ascii_case(word))?;
     (!qualifier.starts_with("train")).then_some(qualifier)
 }
