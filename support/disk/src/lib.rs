@@ -25,5 +25,5 @@ pub use read::{
 };
 pub use report::{BudgetUsage, CacheUsage};
 pub use reserved::{remove_reserved, write_reserved};
-pub use space::{FileSystem, bytes_in, human_size, sync_file_system, usage};
+pub use space::{FileSystem, Usage, bytes_in, human_size, sync_file_system, usage};
 pub use trash::{Discarded, Trash};

@@ -1,9 +1,10 @@
 //! Sizes of directories and file systems.
 
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{statvfs, syncfs};
 
@@ -46,18 +47,47 @@ impl FileSystem {
     }
 }
 
-/// The bytes that the contents of a directory occupy on disk.
-///
-/// Symbolic links are not followed, and hard links count once per name. Unreadable entries count as
-/// zero, because the directory may change during the walk.
+/// What files and directory trees occupy, as `du` counts it: symbolic links are not followed, and a
+/// file with several names counts once.
+#[derive(Debug, Default)]
+pub struct Usage {
+    pub bytes: u64,
+    /// The bytes of each file with several names, by its device and inode.
+    pub linked: HashMap<(u64, u64), u64>,
+}
+
+impl Usage {
+    /// Unreadable entries count as zero, because a directory may change during the walk.
+    pub fn of(mut paths: Vec<PathBuf>) -> Self {
+        let mut usage = Self::default();
+        while let Some(path) = paths.pop() {
+            let Ok(found) = fs::symlink_metadata(&path) else { continue };
+            let bytes = found.blocks() * 512;
+            if found.is_dir() {
+                paths.extend(readable_paths(&path));
+            } else if found.nlink() > 1
+                && usage.linked.insert((found.dev(), found.ino()), bytes).is_some()
+            {
+                continue;
+            }
+            usage.bytes += bytes;
+        }
+        usage
+    }
+
+    /// Measures the entries of a directory.
+    pub fn inside(directory: &Path) -> Self {
+        Self::of(readable_paths(directory).collect())
+    }
+}
+
+fn readable_paths(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+/// The bytes of [`Usage::inside`].
 pub fn usage(directory: &Path) -> u64 {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let sizes = entries.filter_map(|entry| {
-        let metadata = entry.metadata().ok()?;
-        let own = metadata.blocks() * 512;
-        Some(if metadata.is_dir() { own + usage(&entry.path()) } else { own })
-    });
-    sizes.sum()
+    Usage::inside(directory).bytes
 }
 
 /// Returns the total length of the files at or below a path. Follows no link.

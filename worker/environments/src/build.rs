@@ -195,12 +195,14 @@ impl Build<'_> {
             interpreter: self.interpreter.clone(),
             builder,
             packages,
-            size: muster_disk::usage(folder),
+            size: 0,
+            linked: Default::default(),
             created: now.map_or(0, |d| d.as_secs()),
             took: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
             notices,
             needs_bytecode: true,
         };
+        marker.measure(folder);
 
         self.store_context.cancel.check()?;
         marker.write(folder)?;

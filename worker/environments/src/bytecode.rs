@@ -82,7 +82,7 @@ impl Compilation {
 
         let folder = path_of(&self.folder);
         self.marker.needs_bytecode = false;
-        self.marker.size = muster_disk::usage(&folder);
+        self.marker.measure(&folder);
         self.marker.write(&folder)
     }
 

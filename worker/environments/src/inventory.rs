@@ -1,11 +1,12 @@
 //! Listing, pruning and removing the environments of a store.
 
+use std::collections::HashMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use muster_disk::{Cache, Entry, Trash};
+use muster_disk::{Cache, Entry, Trash, assign_shared_sizes};
 
 use crate::error::Error;
 use crate::lock::BuildLock;
@@ -235,14 +236,26 @@ impl EnvironmentStore {
     }
 }
 
+/// A part of an environment's size.
+#[derive(PartialEq, Eq, Hash)]
+enum Piece {
+    /// The inode of a file that uv may have linked into several environments.
+    Linked(u64),
+    /// All other files of the environment in a folder.
+    Rest(PathBuf),
+}
+
+fn pieces(folder: PathBuf) -> Vec<(Piece, u64)> {
+    let Ok(Some(Marker { size, linked, .. })) = Marker::read(&folder) else { return Vec::new() };
+    let rest = (Piece::Rest(folder), size.saturating_sub(linked.values().sum()));
+    linked.into_iter().map(|(inode, bytes)| (Piece::Linked(inode), bytes)).chain([rest]).collect()
+}
+
 impl Cache for EnvironmentStore {
     fn usage(&self) -> u64 {
         let folders = self.folders().unwrap_or_default();
-        folders
-            .iter()
-            .filter_map(|folder| Marker::read(folder).ok()?)
-            .map(|marker| marker.size)
-            .sum()
+        let distinct: HashMap<Piece, u64> = folders.into_iter().flat_map(pieces).collect();
+        distinct.values().sum()
     }
 
     fn entries(&self) -> io::Result<Vec<Entry>> {
@@ -252,7 +265,9 @@ impl Cache for EnvironmentStore {
             is_held: stored.in_use(),
             id: stored.name,
         });
-        Ok(entries.collect())
+        let mut entries: Vec<Entry> = entries.collect();
+        assign_shared_sizes(&mut entries, |entry| pieces(self.root().join(&entry.id)));
+        Ok(entries)
     }
 
     fn evict(&self, ids: &[String]) -> io::Result<()> {

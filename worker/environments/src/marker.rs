@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use muster_disk::{Durability, optional, read_optional, sync_file_system, write_atomic};
+use muster_disk::{Durability, Usage, optional, read_optional, sync_file_system, write_atomic};
 use muster_privileges::TEMPORARY_IDS;
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,8 @@ use crate::interpreter::Interpreter;
 use crate::recipe::{EnvironmentKey, Recipe};
 
 pub(crate) const MARKER_FILE: &str = "complete.json";
+/// Smaller files would make a marker long, and add little to a size.
+const MIN_LINKED_BYTES: u64 = 64 << 10;
 
 /// The metadata of a built environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +31,10 @@ pub(crate) struct Marker {
     pub(crate) packages: BTreeMap<String, String>,
     /// Bytes on disk.
     pub(crate) size: u64,
+    /// The bytes of the larger files that other environments may share, by inode. Searching for
+    /// them whenever the budget is checked would delay the starts of jobs.
+    #[serde(default)]
+    pub(crate) linked: BTreeMap<u64, u64>,
     /// Seconds since the Unix epoch.
     pub(crate) created: u64,
     /// The duration of the build in milliseconds.
@@ -57,6 +63,13 @@ impl Marker {
             return Ok(false);
         }
         folder.join(MARKER_FILE).try_exists().map_err(Error::io("read", folder))
+    }
+
+    pub(crate) fn measure(&mut self, folder: &Path) {
+        let Usage { bytes, linked } = Usage::inside(folder);
+        self.size = bytes;
+        self.linked = linked.into_iter().map(|((_, inode), bytes)| (inode, bytes)).collect();
+        self.linked.retain(|_, bytes| *bytes >= MIN_LINKED_BYTES);
     }
 
     /// Flushes the environment to disk and then writes the marker.

@@ -3,7 +3,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
+use std::process::Command;
 
+use muster_disk::Cache as _;
 use muster_environments::{Environment, Machine, PruneRule};
 use muster_tests::{restore_priority_of_children, until};
 
@@ -73,6 +75,10 @@ fn an_interrupted_compilation_continues_and_its_result_counts_in_the_size() {
     fs::write(&damaged, "").unwrap();
     let done_inode = fs::metadata(&done).unwrap().ino();
 
+    let library = built.path.join("library");
+    fs::write(&library, vec![7; 1 << 20]).unwrap();
+    fs::hard_link(&library, fixture.root().join("cached")).unwrap();
+
     let interrupted = fixture.store.claim_compilation(&built).unwrap().unwrap();
     assert!(fixture.store.claim_compilation(&built).unwrap().is_none(), "one at a time");
     drop(interrupted);
@@ -89,6 +95,13 @@ fn an_interrupted_compilation_continues_and_its_result_counts_in_the_size() {
     assert!(!stored.needs_bytecode);
     assert!(stored.size > built.size, "{} after {}", stored.size, built.size);
     assert!(fixture.store.claim_compilation(&found).unwrap().is_none(), "it is complete");
+
+    // A file that two environments share counts once.
+    let twin = fixture.root().join("twin-0123456789ab");
+    assert!(Command::new("cp").arg("-al").args([&built.path, &twin]).status().unwrap().success());
+    let expected = 2 * stored.size - fs::metadata(library).unwrap().blocks() * 512;
+    let freed = fixture.store.entries().unwrap().iter().map(|entry| entry.size).sum();
+    assert_eq!([fixture.store.usage(), freed], [expected; 2]);
 }
 
 #[test]

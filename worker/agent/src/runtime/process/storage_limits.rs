@@ -3,12 +3,11 @@
 //!
 //! The agent measures them, because a job could hide files from a shim that runs as its account.
 
-use std::collections::HashSet;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use muster_disk::Usage;
 use muster_model::{ContainerSpec, PodSpec, ResourceName, VolumeSource};
 use muster_shim::record::{
     ContainerPlan, LAUNCH_FILE, LAYERS_DIR, Launch, MOUNTS_DIR, OVERLAYS_DIR, TRAINING_DIR,
@@ -110,9 +109,9 @@ impl StorageLimits {
 
     fn check(&self) -> Option<String> {
         for limit in &self.limits {
-            let mut used = usage(self.paths_of(&limit.scope));
+            let mut used = Usage::of(self.paths_of(&limit.scope)).bytes;
             if limit.scope == Scope::Pod {
-                used += usage(self.log_files()).min(MAX_COUNTED_LOG_BYTES);
+                used += Usage::of(self.log_files()).bytes.min(MAX_COUNTED_LOG_BYTES);
             }
             if used > limit.bytes {
                 return Some(limit.describe_excess(used));
@@ -212,33 +211,6 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-/// Returns the bytes that files and directory trees occupy, as `du` counts them: symbolic links are
-/// not followed, and a file with several names counts once.
-fn usage(paths: Vec<PathBuf>) -> u64 {
-    let mut linked = HashSet::new();
-    let mut directories = Vec::new();
-    let mut size_of = |path: PathBuf, directories: &mut Vec<PathBuf>| {
-        let Ok(found) = fs::symlink_metadata(&path) else { return 0 };
-        if found.is_dir() {
-            directories.push(path);
-        } else if found.nlink() > 1 && !linked.insert((found.dev(), found.ino())) {
-            return 0;
-        }
-        found.blocks() * 512
-    };
-
-    let mut bytes = 0;
-    for path in paths {
-        bytes += size_of(path, &mut directories);
-    }
-    while let Some(directory) = directories.pop() {
-        for path in entries(&directory) {
-            bytes += size_of(path, &mut directories);
-        }
-    }
-    bytes
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;
@@ -335,7 +307,7 @@ mod tests {
 
         let du = Command::new("du").args(["-s", "-B1"]).arg(folder.path()).output().unwrap();
         let expected = String::from_utf8(du.stdout).unwrap();
-        let measured = usage(vec![folder.path().to_owned()]);
+        let measured = Usage::of(vec![folder.path().to_owned()]).bytes;
         assert_eq!(Some(&*measured.to_string()), expected.split_whitespace().next());
     }
 
