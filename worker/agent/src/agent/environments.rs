@@ -233,6 +233,9 @@ impl MappedImages {
     /// Compiles the modules that have no bytecode yet. If that fails or the agent stops, the next
     /// use of the environment continues it.
     fn compile_in_background(&self, environment: &Environment) -> std::io::Result<()> {
+        // A busy node gives compilers almost no time, so their processes would accumulate.
+        static TURN: Mutex<()> = Mutex::new(());
+
         let claimed = self.store.claim_compilation(environment).map_err(std::io::Error::other)?;
         let Some(compilation) = claimed else {
             return Ok(());
@@ -240,6 +243,7 @@ impl MappedImages {
 
         let caches = self.caches.clone();
         std::thread::Builder::new().name("bytecode".into()).spawn(move || {
+            let _turn = TURN.lock();
             if let Err(error) = compilation.run() {
                 warn!(%error, "jobs may start slowly until their environment is compiled");
             }
