@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_disk::human_size;
+use muster_folders::outputs::RESTART_COPIES;
 use serde_json::{Value, json};
 
 use super::args::Prune;
@@ -22,6 +23,13 @@ struct SavedFiles {
 
 /// Deletes the selected copies and returns their items for the JSON output, or else names them.
 pub(super) fn prune(global: &Global, args: &Prune, is_text: bool) -> Result<Vec<Value>, Failure> {
+    if Path::new(RESTART_COPIES).is_dir() {
+        print_message(format!(
+            "kept {} of files from before restarts in ./{RESTART_COPIES}; you can delete that folder",
+            human_size(muster_disk::usage(Path::new(RESTART_COPIES)))
+        ));
+    }
+
     let selected = select(global, args)?;
     if !args.saved_files {
         if let Some(first) = selected.first() {

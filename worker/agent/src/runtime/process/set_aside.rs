@@ -27,7 +27,7 @@ use tracing::warn;
 use super::shared::{Key, Shared};
 use super::{folder, isolation};
 use crate::runtime::contract::EventKind;
-use snapshots::{KEPT_DAYS, Snapshots, Unfinished};
+use snapshots::{Snapshots, Unfinished};
 use written::Search;
 
 /// A stopping agent finishes the copies, because the program already runs.
@@ -255,8 +255,7 @@ impl Outcome {
             format!("in {}", folder.join(snapshot).display())
         };
         notices.push(format!(
-            "the program may overwrite the files that it wrote ({}), so copies are kept for up to \
-             {KEPT_DAYS} days {place}",
+            "the program may overwrite the files that it wrote ({}), so copies are kept {place}",
             some_names(&self.files)
         ));
         notices

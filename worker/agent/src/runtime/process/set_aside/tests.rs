@@ -10,7 +10,7 @@ use rustix::process::{Uid, geteuid};
 use rustix::thread::set_thread_res_uid;
 use tempfile::TempDir;
 
-use super::snapshots::{LOCK_FILE, MIN_DEFERRED_BYTES, STAGING_DIR};
+use super::snapshots::{KEPT_DAYS, LOCK_FILE, MIN_DEFERRED_BYTES, STAGING_DIR};
 use super::written::DATA_SET_ENTRIES;
 use super::*;
 
