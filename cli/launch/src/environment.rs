@@ -138,6 +138,11 @@ fn as_installed(python: Option<&str>) -> ResolvedEnvironment {
     if let Some(python) = python.filter(|python| python.contains('/')) {
         description = format!("{description}, with {python}");
     }
+    // The coordinator adds it to a job that names no other.
+    let active = virtual_environment();
+    if !active.is_empty() {
+        description.push_str(&format!("; the active {active} comes first on nodes that have it"));
+    }
     ResolvedEnvironment { description, ..host(Path::new(SYSTEM_PREFIXES[0]), "") }
 }
 

@@ -54,8 +54,9 @@ pub(crate) fn freeze(
     let version = &listing.python;
     let count = listing.requirements.len();
     let resolved = from_image(&format!("python:{version}"), &listing.requirements.join(", "));
-    let description =
-        format!("{description}, whose {count} packages for Python {version} the nodes install");
+    let description = format!(
+        "{description}, whose {count} packages for Python {version} the nodes install again"
+    );
     Ok(with_local_packages(resolved, description, listing, notify))
 }
 
