@@ -7,7 +7,7 @@ use muster_model::{GangPhase, JobId, ObjectMeta, RoleSpec, Uid};
 use muster_state::{CreateJob, Gang, Job, RoleTally, State};
 use serde_json::{Value, json};
 
-use crate::stored_manifest::{job_manifest, outline_error, unreadable_outline};
+use crate::stored_manifest::{outline_error, unreadable_outline};
 
 /// The resources of training runtimes.
 const RUNTIME_RESOURCES: [&str; 2] =
@@ -70,7 +70,7 @@ pub fn shown_job(state: &State, id: JobId, version: u64, ready: Option<bool>) ->
     let job = state.job(id)?;
     let status = state.status(id)?;
     let gang = state.gang(id)?;
-    let manifest = job_manifest(job).unwrap_or_else(|error| {
+    let manifest = job.manifest().unwrap_or_else(|error| {
         let metadata = json!({"namespace": job.key.namespace, "name": job.key.name});
         unreadable_outline(api_version_of(&job.key.kind), &job.key.kind.0, &metadata, &error)
     });

@@ -73,7 +73,7 @@ pub use services::{db_manager, served_algorithms, stopping_services, suggestion_
 pub use serving::{
     InferenceGraphs, InferenceServices, UnreadableService, model_uses, serving_runtimes,
 };
-pub use stored_manifest::{find_manifest, job_manifest, outline_error, unreadable_outline};
+pub use stored_manifest::{find_manifest, outline_error, unreadable_outline};
 pub use tensorboards::Tensorboards;
 pub use trials::Trials;
 pub use versions::{PipelineVersion, pipeline_version};

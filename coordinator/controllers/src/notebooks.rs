@@ -173,15 +173,8 @@ fn create_claim(view: &View<'_>, name: &str) -> Option<PutOwned> {
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": key.namespace},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "5Gi"}}},
     });
-    let object = PutObject {
-        based_on: None,
-        uid: view.new_uid(&key),
-        json: claim.to_string(),
-        held: false,
-        quota: None,
-        owner: None,
-        key,
-    };
+    let uid = view.new_uid(&key);
+    let object = PutObject::new(key, uid, claim.to_string());
     Some(PutOwned { object, status: None })
 }
 

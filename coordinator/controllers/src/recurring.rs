@@ -280,12 +280,7 @@ fn build_run(
 
     let object = PutObject {
         based_on: view.state.tables().objects.version(&key),
-        uid: Uid(uid),
-        json: manifest.to_string(),
-        held: false,
-        quota: None,
-        key,
-        owner: None,
+        ..PutObject::new(key, Uid(uid), manifest.to_string())
     };
 
     Ok(PutOwned { object, status: None })

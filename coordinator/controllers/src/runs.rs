@@ -429,12 +429,7 @@ fn step_result(view: &View<'_>, step: &PipelineStep) -> Option<PutOwned> {
     });
     let put = PutObject {
         based_on: view.state.tables().objects.version(&key),
-        uid: Uid(format!("{}-result", step.id.0)),
-        json: manifest.to_string(),
-        held: false,
-        quota: None,
-        key,
-        owner: None,
+        ..PutObject::new(key, Uid(format!("{}-result", step.id.0)), manifest.to_string())
     };
     Some(PutOwned { object: put, status: None })
 }

@@ -1,7 +1,7 @@
 //! Reads stored manifests. One that does not parse is an error, and never an empty object.
 
 use muster_model::{ObjectKey, UnreadableManifest};
-use muster_state::{Job, State};
+use muster_state::State;
 use serde_json::{Value, json};
 
 /// The phase that is shown for a job or object whose manifest does not parse.
@@ -13,14 +13,6 @@ const UNREADABLE: &str = "Unreadable";
 /// It does not parse.
 pub fn find_manifest(state: &State, key: &ObjectKey) -> Result<Option<Value>, UnreadableManifest> {
     state.tables().objects.get(key).map(|object| object.manifest(key)).transpose()
-}
-
-/// Returns the manifest of a job.
-///
-/// # Errors
-/// It does not parse.
-pub fn job_manifest(job: &Job) -> Result<Value, UnreadableManifest> {
-    job.manifest()
 }
 
 /// Returns what is shown in place of an unreadable manifest, so that a list stays usable and the

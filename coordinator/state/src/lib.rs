@@ -101,6 +101,7 @@ pub use encryption::{
 pub use findings::{FindingRecord, Judgement};
 pub use health::{ActiveFault, GangHealth, MatchedFault};
 pub use level::{Feature, Level};
+pub use manifest::parse as parse_manifest;
 pub use metrics::is_of_last_attempt;
 pub use outputs::{OutputHolder, OutputHolders};
 pub use owners::{Owned, OwnedIndex};

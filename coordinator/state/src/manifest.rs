@@ -13,10 +13,10 @@ use serde_json::Value;
 use crate::record::{Job, Object};
 
 /// Parses stored JSON. `name` identifies its object in the error.
-pub(crate) fn parse<T: DeserializeOwned>(
-    json: &str,
-    name: impl Display,
-) -> Result<T, UnreadableManifest> {
+///
+/// # Errors
+/// The text is not a `T`.
+pub fn parse<T: DeserializeOwned>(json: &str, name: impl Display) -> Result<T, UnreadableManifest> {
     serde_json::from_str(json).map_err(|error| UnreadableManifest::new(name, error))
 }
 

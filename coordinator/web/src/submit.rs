@@ -260,7 +260,7 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
     subject.require(caller, "get")?;
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
     let stored = if subject.resource.is_job() {
-        muster_controllers::job_manifest(subject.job(&state)?)
+        subject.job(&state)?.manifest()
     } else {
         subject.object(&state)?.manifest(subject.key())
     };

@@ -339,15 +339,7 @@ mod tests {
                 namespace: (*namespace).into(),
                 name: (*name).into(),
             };
-            let put = PutObject {
-                key,
-                based_on: None,
-                uid: Uid("u".into()),
-                json: value.to_string(),
-                held: false,
-                quota: None,
-                owner: None,
-            };
+            let put = PutObject::new(key, Uid("u".into()), value.to_string());
             let command = Command { request: None, at: Timestamp(1), body: Body::PutObject(put) };
             let decision = decide(&state, &Policy::default(), &command);
             state.apply(Index(index as u64 + 1), &decision.changes);

@@ -219,7 +219,7 @@ pub(super) fn spec(role: &RoleSpec, job: &Job) -> Value {
 fn restart_policy(role: &RoleSpec, job: &Job) -> &'static str {
     // A Job replaces a failed pod under either policy, so its gang does not tell them apart.
     let is_never_in_template = || {
-        let manifest = muster_controllers::job_manifest(job);
+        let manifest = job.manifest();
         manifest.is_ok_and(|it| it["spec"]["template"]["spec"]["restartPolicy"] == "Never")
     };
     match role.restart {

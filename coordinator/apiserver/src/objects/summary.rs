@@ -160,7 +160,7 @@ fn detail(
 
 /// Explains why a stopped job has not been removed yet.
 fn deletion_detail(job: &Job) -> String {
-    let manifest = match muster_controllers::job_manifest(job) {
+    let manifest = match job.manifest() {
         Ok(manifest) => manifest,
         Err(error) => return format!("is being deleted, but {error}"),
     };

@@ -229,8 +229,7 @@ pub(super) fn orphan_commands(
             Owned::Job(id) => {
                 if let Some(job) = state.job(id).filter(|job| job.deleting.is_none())
                     && let Some(based_on) = state.tables_of(id).jobs.version(&id)
-                    && let Some(manifest) =
-                        without_owner(muster_controllers::job_manifest(job)?, owner)
+                    && let Some(manifest) = without_owner(job.manifest()?, owner)
                 {
                     commands.push(Apply::Update(Box::new(UpdateJob {
                         held: job.held,

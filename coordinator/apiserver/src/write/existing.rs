@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use muster_controllers::job_manifest;
 use muster_kinds::{Resource, Source};
 use muster_model::{GangSpec, JobKey, JobKind, JobName, MetaField, Namespace, ObjectMeta, Uid};
 use muster_state::{Index, Job, State};
@@ -63,7 +62,7 @@ pub(super) fn find(
         let job = state.job(id)?;
         let rendered = managed_object(state, id)?;
         return Some(Existing {
-            manifest: job_manifest(job).unwrap_or_else(|_| rendered.clone()),
+            manifest: job.manifest().unwrap_or_else(|_| rendered.clone()),
             rendered,
             managed: serde_json::from_str(&job.managed).unwrap_or_default(),
             version: state.tables_of(id).jobs.version(&id),

@@ -10,7 +10,7 @@ use muster_kinds::queues::{
 };
 use muster_model::queues::{QueueName, SchedulerConfig};
 use muster_model::{FieldError, FieldPath, ObjectKey, Problem, UnreadableManifest};
-use muster_state::{Apply, PutObject, State};
+use muster_state::{Apply, PutObject, State, parse_manifest};
 use serde_json::Value;
 
 use super::plan::Planned;
@@ -64,7 +64,7 @@ impl<'s> Teams<'s> {
             return Ok(Vec::new());
         }
         let Some(old) = find_manifest(self.state, key)? else { return Ok(Vec::new()) };
-        let new = parse(key, &put.json)?;
+        let new: Value = parse_manifest(&put.json, key)?;
         if resource == CLUSTER_QUEUES
             && let Some(team) = Team::owning(&new)
             && let Some(profile) = self.after_request(&cluster_key(PROFILES, team))?
@@ -85,7 +85,7 @@ impl<'s> Teams<'s> {
 
     fn after_request(&self, key: &ObjectKey) -> Result<Option<Value>, UnreadableManifest> {
         match self.planned.get(key) {
-            Some(json) => parse(key, json).map(Some),
+            Some(json) => parse_manifest(json, key).map(Some),
             None => find_manifest(self.state, key),
         }
     }
@@ -113,10 +113,6 @@ impl<'s> Teams<'s> {
         update_config(&mut changed, &cluster_key(CLUSTER_QUEUES, team), Some(&queue.to_string()));
         Some(overuse(self.state, config, &changed, &QueueName(team.to_owned())))
     }
-}
-
-fn parse(key: &ObjectKey, json: &str) -> Result<Value, UnreadableManifest> {
-    serde_json::from_str(json).map_err(|error| UnreadableManifest::new(key, error))
 }
 
 /// Refuses quotas of GPUs that do not add up to the number in the queue's profile.

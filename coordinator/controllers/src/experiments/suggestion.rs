@@ -94,12 +94,11 @@ impl Experiment<'_> {
 
         let object = PutObject {
             based_on: tables.objects.version(&key),
-            key,
-            uid: Uid(format!("{}-suggestion", view.object.uid)),
-            json: manifest.to_string(),
-            held: false,
-            quota: None,
-            owner: None,
+            ..PutObject::new(
+                key,
+                Uid(format!("{}-suggestion", view.object.uid)),
+                manifest.to_string(),
+            )
         };
 
         Ok(Some(PutOwned { object, status: serde_json::to_string(&status).ok() }))

@@ -290,15 +290,7 @@ impl Experiment<'_> {
             "spec": serde_json::to_value(run).unwrap_or_default(),
         });
 
-        let put = PutObject {
-            key: self.trial_key(&name),
-            based_on: None,
-            uid: uid(number, hash),
-            json: manifest.to_string(),
-            held: false,
-            quota: None,
-            owner: None,
-        };
+        let put = PutObject::new(self.trial_key(&name), uid(number, hash), manifest.to_string());
 
         let status = serde_json::to_string(&TrialStatus::created(view.now)).ok();
         Ok(PutOwned { object: put, status })

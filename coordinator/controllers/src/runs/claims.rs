@@ -72,8 +72,7 @@ pub(super) fn to_create(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>
     admit(view, &manifest)?;
     let uid = Uid(format!("{}-claim", step.id.0));
     let json = manifest.to_string();
-    let object =
-        PutObject { key, based_on: None, uid, json, held: false, quota: None, owner: None };
+    let object = PutObject::new(key, uid, json);
     Ok(Some(PutOwned { object, status: None }))
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_apimachinery::LabelSelector;
 use muster_apiserver::{job_ref, jobs_behind_name, object_key};
-use muster_controllers::{ended_at, job_manifest, outline_error};
+use muster_controllers::{ended_at, outline_error};
 use muster_driver::Clock;
 use muster_kinds::Resource;
 use muster_model::{
@@ -74,7 +74,7 @@ impl<'r> Selection<'r> {
         let mut ids = Vec::new();
         let mut ended = Vec::new();
         for ((id, job), (_, status)) in tables.jobs.iter().zip(tables.statuses.iter()) {
-            let has_labels = || job_manifest(job).is_ok_and(|it| self.labels.matches(&it));
+            let has_labels = || job.manifest().is_ok_and(|it| self.labels.matches(&it));
             if matches(*id, &job.key, status.phase, status.completed)
                 && (self.request.selector.is_empty() || has_labels())
             {
