@@ -8167,6 +8167,9 @@ pub struct StepFolderState {
     /// The directory at the folder's own path, if there is one.
     #[prost(message, optional, tag = "2")]
     pub original: ::core::option::Option<OriginalFolder>,
+    /// The uid that owns the copy, or else the original. A download has this account's rights.
+    #[prost(uint32, optional, tag = "3")]
+    pub owner: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OriginalFolder {

@@ -65,6 +65,14 @@ impl State {
         self.mapping(user).is_some()
     }
 
+    /// Whether a uid is that of a namespace's account, or of the account that `user` is mapped to.
+    pub fn is_account_of(&self, uid: u32, namespace: &Namespace, user: Option<&UserName>) -> bool {
+        let shared = self.tables().namespace_accounts.get(&namespace.to_string());
+        let own = user.and_then(|user| Some(self.mapping(user)?.spec::<Mapping>(user)));
+        shared.is_some_and(|account| account.id == uid)
+            || matches!(own, Some(Ok(mapping)) if mapping.uid == uid)
+    }
+
     fn mapping(&self, user: &UserName) -> Option<&Object> {
         self.tables().objects.get(&mapping_key(self, user)?)
     }

@@ -4,6 +4,8 @@
 //! The coordinator opens no file itself. A node that has it reads it with the rights of the step's
 //! job, and a bucket is read with the keys of the run's namespace.
 
+mod nodes;
+
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -13,16 +15,14 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::{HeaderValue, header};
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::{self, HttpResponse, driver_status};
-use muster_apiserver::{BucketError, Caller, RestContext, require_own_account};
+use muster_apiserver::{BucketError, Caller, RestContext};
 use muster_buckets::{Location, Object};
-use muster_controllers::{Runs, run_progress};
+use muster_controllers::run_progress;
 use muster_driver::Clock;
-use muster_model::{Namespace, Rank, ReplicaId, Uid};
-use muster_pipelines::{Artifact, StepFolder, TaskProgress, in_bucket};
-use muster_proto::v1 as wire;
-use muster_sessions::{FolderSurvey, Missing, Whereabouts};
-use muster_state::{Job, State};
+use muster_model::{Namespace, Uid};
+use muster_pipelines::{Artifact, TaskProgress, in_bucket};
 
+use self::nodes::NodeRequest;
 use super::subject::{Result, Subject, not_found};
 
 const TAR_BLOCK: usize = 512;
@@ -108,12 +108,12 @@ pub async fn read(
     } else {
         let id = task.step.as_ref().and_then(|step| state.job_by_uid(&Uid(step.0.clone())));
         let job = id.and_then(|id| state.job(id)).filter(|job| job.key.namespace == *namespace);
-        let job = job.ok_or_else(|| {
-            not_found(format!("The job that wrote {uri} was deleted, so no node can read it."))
-        })?;
-        require_own_account(caller, job)
-            .map_err(|status| ApiStatus::new(StatusReason::Forbidden, status.message()))?;
-        unpack_single_file(read_nodes(context, &state, job, uri).await?).await
+        let request = NodeRequest { context, state: &state, caller, namespace, uri };
+        let archive = match job {
+            Some(job) => request.read(job).await?,
+            None => request.read_reused(task).await?,
+        };
+        unpack_single_file(archive).await
     };
 
     content.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))
@@ -137,70 +137,6 @@ pub(super) fn attachment(content_type: &'static str, chunks: Chunks) -> HttpResp
     let disposition = HeaderValue::from_static("attachment");
     response.headers_mut().insert(header::CONTENT_DISPOSITION, disposition);
     response
-}
-
-/// Asks a node that has all of an artifact for an archive of it.
-async fn read_nodes(context: &RestContext, state: &State, job: &Job, uri: &str) -> Result<Chunks> {
-    let Some(folder) = StepFolder::of_artifact(uri) else {
-        return Ok(read_node(context, state, job, uri));
-    };
-    let mut survey = FolderSurvey::new(&context.calls, state, job.key.namespace.as_str(), [folder]);
-    survey.search().await;
-
-    let node = match survey.locate(folder) {
-        Whereabouts::Whole(nodes) => nodes[0],
-        Whereabouts::Spread(nodes) => {
-            let copied = survey.copy_to(nodes[0], folder).await;
-            copied.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))?;
-            nodes[0]
-        }
-        // An agent of version 0.3 does not take part in the survey.
-        Whereabouts::Missing(Missing::Unreachable(_))
-            if survey.has_one_writer(folder)
-                && context.hub.connected().contains(&survey.writers(folder)[0]) =>
-        {
-            return Ok(read_node(context, state, job, uri));
-        }
-        Whereabouts::Missing(missing) => {
-            return Err(not_found(format!("{uri} is missing: {missing}.")));
-        }
-    };
-    if survey.writers(folder).first() == Some(&node) && survey.has_original(node, folder) {
-        return Ok(read_node(context, state, job, uri));
-    }
-
-    let call = wire::FilesCall {
-        files: Some(wire::FilesWanted {
-            path: uri[folder.path.len()..].trim_start_matches('/').to_owned(),
-            name: ARCHIVE_ROOT.into(),
-            ..wire::FilesWanted::default()
-        }),
-        step_folder: Some(survey.to_wire(folder)),
-        ..wire::FilesCall::default()
-    };
-    Ok(context.calls.read_files(Some(node), call).map_err(io::Error::other).boxed())
-}
-
-/// Asks the node on which a job ran for an archive of `path`.
-fn read_node(context: &RestContext, state: &State, job: &Job, path: &str) -> Chunks {
-    let replica = state.replica(ReplicaId { job: job.id, rank: Rank(0) });
-    let generation = state.gang(job.id).map_or(0, |gang| gang.generation.0);
-    let call = wire::FilesCall {
-        job_uid: job.uid.to_string(),
-        replica: job.gang.rank_name(Rank(0)),
-        generation: replica.map_or(generation, |replica| replica.fence.generation.0),
-        files: Some(wire::FilesWanted {
-            path: path.trim_start_matches('/').to_owned(),
-            name: ARCHIVE_ROOT.into(),
-            directory: "/".into(),
-            ..wire::FilesWanted::default()
-        }),
-        // The first component of such a path is the name of the claim.
-        claims_of: path.starts_with(Runs::CLAIM_ROOT).then(|| job.key.namespace.to_string()),
-        ..wire::FilesCall::default()
-    };
-    let chunks = context.calls.read_files(replica.map(|replica| replica.node), call);
-    chunks.map_err(io::Error::other).boxed()
 }
 
 /// Returns the file that an archive consists of, or else the archive itself.

@@ -254,6 +254,8 @@ fn the_cached_artifacts_of_a_deleted_run_travel_whole_or_not_at_all_and_outlive_
     // This run takes all from the cache, and so keeps their files.
     start(&cluster, "second", &pipeline, &[]).ok();
     run(&cluster, "delete pipelinerun first");
+    run(&cluster, "cp run://second/whole/out whole");
+    assert_eq!(cluster.read("whole"), "42\n");
 
     let read = |name, artifact: &Value| {
         let pipeline = ShellPipeline::new("imports")
@@ -269,6 +271,16 @@ fn the_cached_artifacts_of_a_deleted_run_travel_whole_or_not_at_all_and_outlive_
     cluster.admin(&["nodes", "drain", "node-2", "--move-data"]).ok();
     cluster.machines.kill(NODE_2);
     assert_eq!(artifact(&cluster, "second", "unread")["nodes"], json!(["node-1"]));
+
+    // The step's job is gone, so the owner of its files decides who may read them.
+    run(&cluster, "cp run://second/unread/out unread");
+    let copies = cluster.machines.data(NODE_1).join("agent/artifact-copies");
+    cluster.shell_on(NODE_1, &format!("chown -R 61002 {}", copies.display())).ok();
+    let copy = ["cp", "run://second/unread/out", "foreign"];
+    let refused = cluster.muster(&copy);
+    assert!(refused.code == 1 && refused.stderr.contains("Unix account"), "{refused:?}");
+    cluster.admin(&["account", "map", TeamCluster::MEMBER, "--to=ada", "--uid=61002"]).ok();
+    cluster.muster(&copy).ok();
 }
 
 #[test]

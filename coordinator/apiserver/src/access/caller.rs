@@ -6,7 +6,7 @@ use std::sync::Arc;
 use muster_model::{
     AccessRole, ErrorCode, Grant, Namespace, OPERATOR_USER, PersonId, Timestamp, TokenId, UserName,
 };
-use muster_state::Job;
+use muster_state::{Job, State};
 use tonic::{Code, Request, Status};
 
 use super::notebook_user::NotebookCaller;
@@ -84,8 +84,8 @@ pub fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
 /// # Errors
 /// When the job runs as the account of another user, and the caller is not an admin of the cluster.
 pub fn require_own_account(caller: &Caller, job: &Job) -> Result<(), Status> {
-    let is_shared = caller.notebook().is_some_and(|notebook| !notebook.is_personal);
-    let is_foreign = job.runs_as_owner && (is_shared || job.owner != caller.user_name());
+    let is_foreign =
+        job.runs_as_owner && (caller.is_shared_notebook() || job.owner != caller.user_name());
     if !is_foreign || caller.has_role(AccessRole::Admin, None) {
         return Ok(());
     }
@@ -115,6 +115,16 @@ pub(super) fn forbidden(message: String) -> Status {
 }
 
 impl Caller {
+    /// Whether the caller may read the files of a namespace as the Unix account `uid`.
+    pub fn may_use_account(&self, state: &State, namespace: &Namespace, uid: u32) -> bool {
+        let user = if self.is_shared_notebook() { None } else { self.user_name() };
+        state.is_account_of(uid, namespace, user.as_ref())
+    }
+
+    fn is_shared_notebook(&self) -> bool {
+        self.notebook().is_some_and(|notebook| !notebook.is_personal)
+    }
+
     /// Returns the name under which the caller owns jobs, or `None` if it is not a user.
     pub fn user_name(&self) -> Option<UserName> {
         if let Some(owner) = self.notebook().and_then(|notebook| notebook.acts_for.as_ref()) {

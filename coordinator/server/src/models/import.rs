@@ -190,8 +190,7 @@ impl<'a> Importer<'a> {
         if self.is_version
             && let OutputFiles::Artifact { task, .. } = &output.files
             && let Some(step) = &task.step
-            && let Some(job) = self.state.job_by_uid(&Uid(step.0.clone()))
-            && let Some(project) = self.state.job(job).and_then(StepProject::of)
+            && let Some(project) = StepProject::of(self.state, &Uid(step.0.clone()))
         {
             let store = self.store.clone();
             let add = move || project.add_modules(&store, &mut files).map(|it| (files, it));

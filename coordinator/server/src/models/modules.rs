@@ -6,9 +6,9 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use muster_folders::{Content, Digest, EntryKind, List, Store};
-use muster_model::EnvSource;
+use muster_model::{EnvSource, Uid};
 use muster_pickles::{Modules, ends};
-use muster_state::Job;
+use muster_state::State;
 
 use super::ImportError;
 
@@ -29,13 +29,17 @@ const MAX_SOURCE_BYTES: u64 = 200 << 20;
 
 /// The copy of a project in which a step has run.
 pub(super) struct StepProject {
-    folder: Digest,
+    /// `None` if the step's job has been deleted.
+    folder: Option<Digest>,
     /// The folder of the pipeline's file in it.
     source_folder: PathBuf,
 }
 
 impl StepProject {
-    pub(super) fn of(job: &Job) -> Option<Self> {
+    pub(super) fn of(state: &State, step: &Uid) -> Option<Self> {
+        let Some(job) = state.job_by_uid(step).and_then(|id| state.job(id)) else {
+            return Some(Self { folder: None, source_folder: PathBuf::new() });
+        };
         let pod = &job.gang.main_gang().roles[0].pod;
         let variable =
             pod.main_container().env.iter().rfind(|it| it.name == SOURCE_FOLDER_VARIABLE);
@@ -43,7 +47,7 @@ impl StepProject {
             Some(EnvSource::Value(path)) => path.into(),
             _ => PathBuf::new(),
         };
-        Some(Self { folder: pod.options().folder()?.parse().ok()?, source_folder })
+        Some(Self { folder: Some(pod.options().folder()?.parse().ok()?), source_folder })
     }
 
     /// Puts the modules beside each pickle. Returns a warning if some are lacking. Blocks.
@@ -58,8 +62,10 @@ impl StepProject {
             return Ok(None);
         }
 
-        let list =
-            if store.missing(self.folder)?.is_empty() { store.list(self.folder)? } else { None };
+        let list = match self.folder {
+            Some(folder) if store.missing(folder)?.is_empty() => store.list(folder)?,
+            _ => None,
+        };
         let sources = list.as_ref().map(python_files);
         let size =
             |files: &Contents| files.values().map(|(content, _)| content.size()).sum::<u64>();

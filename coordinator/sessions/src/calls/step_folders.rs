@@ -165,6 +165,22 @@ impl<'s> FolderSurvey<'s> {
         self.folder_on(node, folder).is_some_and(|found| found.has_copy)
     }
 
+    /// Returns the uid that owns what a node has of a folder. Agents before 0.6 do not say.
+    pub fn owner(&self, node: NodeId, folder: StepFolder<'_>) -> Option<u32> {
+        self.folder_on(node, folder)?.owner
+    }
+
+    /// Returns the name of a node that has not answered, and may have files of a deleted step that
+    /// `holder` lacks.
+    pub fn silent_node(&self, holder: NodeId, folder: StepFolder<'_>) -> Option<String> {
+        let is_shared = self.original(holder, folder).is_some_and(|it| it.is_shared);
+        if is_shared || self.has_copy(holder, folder) {
+            return None;
+        }
+        let mut nodes = self.state.tables().nodes.iter().map(|(id, _)| *id);
+        nodes.find(|node| !self.answers.contains_key(node)).map(|node| self.node_name(node))
+    }
+
     /// Returns whether the directory at the folder's own path on a node is the whole folder.
     pub fn has_original(&self, node: NodeId, folder: StepFolder<'_>) -> bool {
         let Some(original) = self.original(node, folder) else { return false };

@@ -155,7 +155,12 @@ impl StepFolders {
         let mut states = wire::StepFolderStates { address, ..Default::default() };
         for path in paths {
             let Ok((namespace, folder)) = parse(namespace, path) else { continue };
-            let has_copy = self.find_copy(&namespace, folder).is_some();
+            let copy = self.find_copy(&namespace, folder);
+            let downloaded = match &copy {
+                Some(copy) => open_step(copy),
+                None => self.open_original(&namespace, folder),
+            };
+            let owner = downloaded.and_then(|it| fs::metadata(it.path())).ok().map(|it| it.uid());
             let original = match self.open_original(&namespace, folder).and_then(describe) {
                 Ok(original) => Some(original),
                 // Only network storage denies root access. The step may have it.
@@ -164,7 +169,8 @@ impl StepFolders {
                 }
                 Err(_) => None,
             };
-            states.folders.insert(path.clone(), wire::StepFolderState { has_copy, original });
+            let state = wire::StepFolderState { has_copy: copy.is_some(), original, owner };
+            states.folders.insert(path.clone(), state);
         }
         states
     }

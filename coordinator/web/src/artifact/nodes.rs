@@ -1,0 +1,167 @@
+//! Finds a node that has an artifact, and asks it for an archive.
+
+use std::io;
+
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use muster_apimachinery::{ApiStatus, StatusReason};
+use muster_apiserver::{Caller, RestContext, require_own_account};
+use muster_controllers::Runs;
+use muster_model::{AccessRole, ISOLATION_LABEL, Namespace, NodeId, Rank, ReplicaId};
+use muster_pipelines::{StepFolder, TaskProgress};
+use muster_proto::v1 as wire;
+use muster_sessions::{FolderSurvey, Missing, Whereabouts};
+use muster_state::{Job, State};
+
+use super::{ARCHIVE_ROOT, Chunks};
+use crate::subject::{Result, not_found};
+
+/// A caller's request for the artifact at `uri`.
+pub(super) struct NodeRequest<'a> {
+    pub(super) context: &'a RestContext,
+    pub(super) state: &'a State,
+    pub(super) caller: &'a Caller,
+    pub(super) namespace: &'a Namespace,
+    pub(super) uri: &'a str,
+}
+
+impl<'a> NodeRequest<'a> {
+    /// Reads an output of a step whose job exists.
+    pub(super) async fn read(&self, job: &Job) -> Result<Chunks> {
+        self.require_account(job)?;
+        let Some(folder) = StepFolder::of_artifact(self.uri) else {
+            return Ok(self.read_as(job));
+        };
+        let survey = self.survey(folder).await;
+
+        let node = match survey.locate(folder) {
+            // An agent of version 0.3 does not take part in the survey.
+            Whereabouts::Missing(Missing::Unreachable(_))
+                if survey.has_one_writer(folder)
+                    && self.context.hub.connected().contains(&survey.writers(folder)[0]) =>
+            {
+                return Ok(self.read_as(job));
+            }
+            _ => self.gather(&survey, folder).await?,
+        };
+        if survey.writers(folder).first() == Some(&node) && survey.has_original(node, folder) {
+            return Ok(self.read_as(job));
+        }
+        self.read_folder(&survey, node, folder)
+    }
+
+    /// Reads an output that a task has reused from a run that was deleted since.
+    pub(super) async fn read_reused(&self, task: &TaskProgress) -> Result<Chunks> {
+        let deleted = format!("The job that wrote {} was deleted", self.uri);
+        let unreadable = || not_found(format!("{deleted}, so no node can read it."));
+        let (Some(_), Some(folder)) = (&task.step, StepFolder::of_artifact(self.uri)) else {
+            return Err(unreadable());
+        };
+        let survey = self.survey(folder).await;
+        if survey.locate(folder) == Whereabouts::Missing(Missing::Unknown) {
+            return Err(unreadable());
+        }
+
+        let node = self.gather(&survey, folder).await?;
+        if let Some(silent) = survey.silent_node(node, folder) {
+            return Err(not_found(format!(
+                "{deleted}, and node {silent}, which does not respond, may have a part of it."
+            )));
+        }
+        self.read_folder(&survey, node, folder)
+    }
+
+    fn require_account(&self, job: &Job) -> Result<()> {
+        require_own_account(self.caller, job)
+            .map_err(|status| ApiStatus::new(StatusReason::Forbidden, status.message()))
+    }
+
+    /// Checks the account with which a node would read the folder of a deleted step.
+    fn require_owner(&self, node: NodeId, owner: Option<u32>) -> Result<()> {
+        let is_isolated =
+            self.state.node(node).is_none_or(|it| it.label(ISOLATION_LABEL).is_some());
+        // What root owns is read without any account's rights.
+        let is_allowed = owner.is_some_and(|uid| {
+            uid == 0 || self.caller.may_use_account(self.state, self.namespace, uid)
+        });
+        if is_allowed || !is_isolated || self.caller.has_role(AccessRole::Admin, None) {
+            return Ok(());
+        }
+        let message = format!(
+            "The job that wrote {} was deleted, and did not run as your Unix account or that of \
+             the namespace. Ask an admin of the cluster to copy it, or run the pipeline again with \
+             --no-cache.",
+            self.uri
+        );
+        Err(ApiStatus::new(StatusReason::Forbidden, message))
+    }
+
+    async fn survey(&self, folder: StepFolder<'a>) -> FolderSurvey<'a> {
+        let mut survey =
+            FolderSurvey::new(&self.context.calls, self.state, self.namespace.as_str(), [folder]);
+        survey.search().await;
+        survey
+    }
+
+    /// Returns a node that has all of a folder, after copying its parts there if needed.
+    async fn gather(&self, survey: &FolderSurvey<'_>, folder: StepFolder<'_>) -> Result<NodeId> {
+        let uri = self.uri;
+        match survey.locate(folder) {
+            Whereabouts::Whole(nodes) => Ok(nodes[0]),
+            Whereabouts::Spread(nodes) => {
+                let copied = survey.copy_to(nodes[0], folder).await;
+                copied.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))?;
+                Ok(nodes[0])
+            }
+            Whereabouts::Missing(missing) => {
+                Err(not_found(format!("{uri} is missing: {missing}.")))
+            }
+        }
+    }
+
+    /// Reads with the rights of the folder's owner. That need not be the task's own step, which may
+    /// name any path as its output.
+    fn read_folder(
+        &self,
+        survey: &FolderSurvey<'_>,
+        node: NodeId,
+        folder: StepFolder<'_>,
+    ) -> Result<Chunks> {
+        match survey.producer(folder) {
+            Some(producer) => self.require_account(producer)?,
+            None => self.require_owner(node, survey.owner(node, folder))?,
+        }
+
+        let call = wire::FilesCall {
+            files: Some(wire::FilesWanted {
+                path: self.uri[folder.path.len()..].trim_start_matches('/').to_owned(),
+                name: ARCHIVE_ROOT.into(),
+                ..wire::FilesWanted::default()
+            }),
+            step_folder: Some(survey.to_wire(folder)),
+            ..wire::FilesCall::default()
+        };
+        Ok(self.context.calls.read_files(Some(node), call).map_err(io::Error::other).boxed())
+    }
+
+    /// Reads on the node on which a job ran, with that job's rights.
+    fn read_as(&self, job: &Job) -> Chunks {
+        let replica = self.state.replica(ReplicaId { job: job.id, rank: Rank(0) });
+        let generation = self.state.gang(job.id).map_or(0, |gang| gang.generation.0);
+        let call = wire::FilesCall {
+            job_uid: job.uid.to_string(),
+            replica: job.gang.rank_name(Rank(0)),
+            generation: replica.map_or(generation, |replica| replica.fence.generation.0),
+            files: Some(wire::FilesWanted {
+                path: self.uri.trim_start_matches('/').to_owned(),
+                name: ARCHIVE_ROOT.into(),
+                directory: "/".into(),
+                ..wire::FilesWanted::default()
+            }),
+            // The first component of such a path is the name of the claim.
+            claims_of: self.uri.starts_with(Runs::CLAIM_ROOT).then(|| self.namespace.to_string()),
+            ..wire::FilesCall::default()
+        };
+        let chunks = self.context.calls.read_files(replica.map(|replica| replica.node), call);
+        chunks.map_err(io::Error::other).boxed()
+    }
+}
