@@ -84,7 +84,7 @@ pub(crate) fn valid_name(text: &str) -> String {
     }
 }
 
-fn is_python(command: &[String]) -> bool {
+pub(crate) fn is_python(command: &[String]) -> bool {
     let name = command.first().and_then(|program| Path::new(program).file_name()?.to_str());
     name.and_then(|name| name.strip_prefix("python"))
         .is_some_and(|version| version.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.'))

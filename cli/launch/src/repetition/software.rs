@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::{edit_list, for_each_template};
 use crate::options::Program;
+use crate::program::is_python;
 
 /// Installers, most of which no index has.
 const TOOLS: &str = "pip distribute pkg-resources conda conda-* anaconda* mamba libmambapy \
@@ -17,9 +18,20 @@ const TOOLS: &str = "pip distribute pkg-resources conda conda-* anaconda* mamba 
 /// The node chooses a build of torch for its driver, and that build requires its own.
 const GPU_LIBRARIES: &str = "triton pytorch-triton* nvidia-* cuda-*";
 
-/// Returns the user's virtual environment, if the run had one.
+/// Returns the user's virtual environment, if the run had one. An environment that was only active
+/// does not count if the command names another Python, whose packages are then the recorded ones.
 pub fn own_environment(record: &RunRecord) -> Option<PathBuf> {
-    annotation(record, VIRTUAL_ENVIRONMENT).map(PathBuf::from)
+    let own = PathBuf::from(annotation(record, VIRTUAL_ENVIRONMENT)?);
+    let directory = Path::new(JobOptions::of(&record.manifest).submit_dir.unwrap_or_default());
+    let mut names_other_python = false;
+    for_each_template(&mut record.manifest.clone(), &mut |template| {
+        if let Some(Value::String(program)) = template.pointer("/spec/containers/0/command/0") {
+            names_other_python |= is_python(std::slice::from_ref(program))
+                && program.contains('/')
+                && !directory.join(program).starts_with(&own);
+        }
+    });
+    (!names_other_python).then_some(own)
 }
 
 fn annotation(record: &RunRecord, key: &str) -> Option<String> {
