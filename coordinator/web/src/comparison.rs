@@ -83,6 +83,8 @@ struct Facts {
     code: Option<Code>,
     /// Whether the run may have executed other code than the recorded one.
     is_code_uncertain: bool,
+    /// Whether the run is known to have run outside the image that its manifest names.
+    is_image_unused: bool,
     left_out: LeftOut,
     /// The directory that a job was submitted from.
     directory: Option<String>,
@@ -103,6 +105,7 @@ impl Facts {
             unknown: Vec::new(),
             code: None,
             is_code_uncertain: false,
+            is_image_unused: false,
             left_out: LeftOut::default(),
             directory: None,
             settings: None,
@@ -209,6 +212,7 @@ fn add_digests(all: &mut [Facts]) {
 
 fn compare_facts(mut all: Vec<Facts>, store: Option<&Store>) -> Result<Comparison> {
     add_digests(&mut all);
+    job::clear_unused_images(&mut all);
     let sources: Option<Vec<&Source>> = all.iter().map(|run| run.settings.as_ref()).collect();
     let settings = store.zip(sources).map(|(store, sources)| settings::differing(store, &sources));
     for (run, settings) in all.iter_mut().zip(settings.unwrap_or_default()) {

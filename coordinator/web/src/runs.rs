@@ -11,8 +11,8 @@ use muster_model::run_summary::{
     LastValue, PLACEHOLDER_COMMAND, REPEATS, RunPhase, RunSummary, unescape,
 };
 use muster_model::secrets::{asterisks, without_secrets};
-use muster_model::{ConditionType, JobId, JobPhase, ObjectMeta};
-use muster_state::{Job, State};
+use muster_model::{ConditionType, JobId, JobPhase, ObjectMeta, Timestamp};
+use muster_state::{Gang, Job, State};
 use serde_json::Value;
 
 pub use self::description::{Description, describe};
@@ -50,7 +50,7 @@ pub fn list(
     Ok(runs)
 }
 
-fn summary(state: &State, job: &Job) -> serde_json::Result<RunSummary> {
+pub(crate) fn summary(state: &State, job: &Job) -> serde_json::Result<RunSummary> {
     let manifest: Value = serde_json::from_str(&job.manifest)?;
     let options = JobOptions::of(&manifest);
     let mut run = RunSummary {
@@ -88,6 +88,16 @@ fn typed_command(job: &Job, manifest: &Value) -> Vec<String> {
     }
 }
 
+/// Returns when a job's program first started, unless the job was resumed since. As in Kubernetes,
+/// the time in its status is when it became `active`, and began to wait in the queue.
+pub(crate) fn start_time(job: &Job, gang: &Gang, active: Timestamp) -> Timestamp {
+    let first = match job.finished_steps.first() {
+        Some(step) => step.opened,
+        None => gang.earlier_starts.map(|earlier| earlier.first).or(gang.opened),
+    };
+    first.map_or(active, |first| first.max(active))
+}
+
 fn add_progress(run: &mut RunSummary, state: &State, job: &Job) {
     let Some((status, gang)) = state.status(job.id).zip(state.gang(job.id)) else { return };
     let condition = |kind| status.conditions.iter().find(|condition| condition.kind == kind);
@@ -95,7 +105,8 @@ fn add_progress(run: &mut RunSummary, state: &State, job: &Job) {
         || gang.earlier_starts.is_some()
         || condition(ConditionType::Running).is_some();
     // A suspended job has no start time.
-    run.started_ms = has_run.then(|| status.started.unwrap_or(job.created).0);
+    run.started_ms =
+        has_run.then(|| start_time(job, gang, status.started.unwrap_or(job.created)).0);
 
     // A suspended job that was replaced has failed for the cluster, and keeps this condition.
     let suspension = condition(ConditionType::Suspended).filter(|condition| condition.status);

@@ -12,11 +12,23 @@ use super::{
 
 const VERSION: &str = "0.5";
 const FAILED_COPY: &str = ".state: \"Complete\" is now \"Failed\"";
-/// 0.5 cut the end of an interrupted run to whole seconds, and did not say that the code of a run
-/// in place may have been edited.
-const CORRECTIONS: [&str; 3] = [
+/// 0.5 cut the end of an interrupted run to whole seconds, took the submission of a run for its
+/// start, named images that no run used, and did not say that the code of a run in place may have
+/// been edited.
+const CORRECTIONS: [&str; 14] = [
     "runs.json.items[1].endedMs: 1798824125000 is now 1798824125493",
-    "runs.json.items[1].durationMs: 1956 is now 2449",
+    "runs.json.items[1].startedMs: 1798824123044 is now 1798824123260",
+    "runs.json.items[1].durationMs: 1956 is now 2233",
+    "runs.json.items[2].startedMs: 1798824116880 is now 1798824117130",
+    "runs.json.items[2].durationMs: 341 is now 91",
+    "runs.json.items[3].startedMs: 1798824114780 is now 1798824114940",
+    "runs.json.items[3].durationMs: 1165 is now 1005",
+    "runs.json.items[4].startedMs: 1798824112269 is now 1798824112439",
+    "runs.json.items[4].durationMs: 1825 is now 1655",
+    "runs.json.items[5].startedMs: 1798824108706 is now 1798824109046",
+    "runs.json.items[5].durationMs: 2596 is now 2256",
+    "diff.json.equal[4].values[0]: \"pytorch/pytorch:latest\" is now \"none\"",
+    "diff.json.equal[4].values[1]: \"pytorch/pytorch:latest\" is now \"none\"",
     "diff.json.notes: [] is now [\"not recorded: any edits between the submission of train@2 and \
      its end\"]",
 ];

@@ -48,6 +48,9 @@ fn the_settings_in_files_are_listed_compared_and_fetched() {
 
     muster("run --from fit@1");
     assert_eq!(muster("describe fit-repeat -o json").json()["run"]["repeats"], "fit@1");
+
+    muster("run --name other --image busybox -- sh fit.sh");
+    assert_eq!(row(&muster("diff fit@1 other -o json").json(), "image"), None);
 }
 
 #[test]
@@ -69,7 +72,10 @@ fn the_first_run_of_a_manifest_is_listed() {
     let project = Project::new("fit.sh", "");
     let manifest = Job::shell("once", 0, "true").write(&project.folder);
     project.run(&[&manifest.to_string_lossy()]).ok();
-    assert_eq!(muster(&project, "get runs -o json").ok().json()["items"][0]["run"], "once@1");
+    let run = &muster(&project, "get runs -o json").ok().json()["items"][0];
+    assert_eq!(run["run"], "once@1");
+    // Its duration leaves out the wait for a node.
+    assert!(run["startedMs"].as_u64() > run["createdMs"].as_u64(), "{run}");
 }
 
 #[test]

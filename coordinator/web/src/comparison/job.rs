@@ -2,7 +2,7 @@
 
 use muster_apiserver::Caller;
 use muster_controllers::run_record::{self, measured_role};
-use muster_model::run_record::{RunRecord, Software, THREADS_VARIABLE};
+use muster_model::run_record::{RunRecord, Software, SoftwareSource, THREADS_VARIABLE};
 use muster_model::secrets::{variable_without_secrets, without_secrets};
 use muster_model::{
     COMMIT_VARIABLE, ContainerSpec, DIRTY_VARIABLE, EnvSource, RELATIVE_TARGET, RoleSpec,
@@ -13,9 +13,12 @@ use muster_state::State;
 use super::{Facts, Section, hidden, internal, readable_code};
 use crate::results::parameters_of_command;
 use crate::runs::settings::Source;
+use crate::runs::summary;
 use crate::subject::{Result, Subject};
 
 const MAX_PATHS_SHOWN: usize = 8;
+/// The name of the row, after those of the role and the container.
+const IMAGE_ROW: &str = "image";
 
 pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result<Facts> {
     let job = subject.job(state)?;
@@ -24,6 +27,8 @@ pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result
     facts.run.name.clone_from(&record.name);
     facts.code = Some(readable_code(state, caller, job));
     facts.is_code_uncertain = run_record::doubt_about_code(state, job).is_some();
+    facts.is_image_unused = record.has_one_environment
+        && record.software.as_ref().is_some_and(|it| it.source != SoftwareSource::Image);
     facts.settings = Some(Source::of(state, caller, job));
 
     facts.add(Section::Environment, "kind", subject.kind());
@@ -36,11 +41,23 @@ pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result
     add_inputs(&mut facts, &record);
 
     if let Some(status) = state.status(job.id) {
-        facts.add(Section::Results, "phase", format!("{:?}", status.phase));
+        facts.add(Section::Results, "phase", summary(state, job).map_err(internal)?.phase);
         facts.add(Section::Results, "restarts", status.restarts);
     }
     facts.add_curves(state, job.id, "");
     Ok(facts)
+}
+
+/// A manifest has to name an image, also if its node runs other programs. The names stay if any
+/// run may have used its image, or a queued run would differ from the same one that has started.
+pub(super) fn clear_unused_images(all: &mut [Facts]) {
+    if all.iter().all(|run| run.is_image_unused) {
+        for ((section, name), value) in all.iter_mut().flat_map(|run| &mut run.values) {
+            if *section == Section::Environment && name.ends_with(IMAGE_ROW) {
+                "none".clone_into(value);
+            }
+        }
+    }
 }
 
 fn add_role(facts: &mut Facts, role: &RoleSpec, prefix: &str) {
@@ -79,7 +96,7 @@ fn add_container(facts: &mut Facts, container: &ContainerSpec, prefix: &str) {
     for (name, value) in parameters_of_command(&words) {
         facts.add(Section::Parameters, format!("{prefix}{name}"), value);
     }
-    facts.add(Section::Environment, format!("{prefix}image"), &container.image);
+    facts.add(Section::Environment, format!("{prefix}{IMAGE_ROW}"), &container.image);
 
     for variable in &container.env {
         let name = variable.name.as_str();

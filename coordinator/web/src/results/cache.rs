@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::parameters;
 use super::record::{MetricSummary, Record, Values};
 use crate::view::{View, status_of};
-use crate::{experiment, jobs, run};
+use crate::{experiment, jobs, run, runs};
 
 /// How many archived jobs and unknown objects one rendering reads. The next one continues, so that
 /// a long history neither delays the first rows nor blocks other pages.
@@ -118,7 +118,9 @@ fn live_version(state: &State, id: JobId) -> Option<Index> {
 fn job_record(state: &State, id: JobId) -> Option<Record> {
     let job = state.job(id)?;
     let status = state.status(id)?;
-    let has_started = state.gang(id)?.opened.is_some() || status.completed.is_some();
+    let gang = state.gang(id)?;
+    let has_started = gang.opened.is_some() || status.completed.is_some();
+    let started = status.started.map(|active| runs::start_time(job, gang, active));
     Some(Record {
         id: job.uid.to_string(),
         source: Some(Owned::Job(id)),
@@ -129,7 +131,7 @@ fn job_record(state: &State, id: JobId) -> Option<Record> {
         user: job.owner.as_ref().map(|_| job.user().0).unwrap_or_default(),
         phase: status.phase.as_str().to_owned(),
         created: Some(job.created),
-        started: if has_started { status.started } else { None },
+        started: if has_started { started } else { None },
         ended: status.completed,
         gpus: Some(jobs::gpus_at_once(&job.gang)),
         restarts: Some(status.restarts),
