@@ -169,6 +169,25 @@ fn the_packages_of_the_users_own_python_are_restored() {
 }
 
 #[test]
+fn a_repetition_needs_neither_an_unused_environment_nor_the_files_below_a_mount() {
+    if !has_programs(&["python3"]) {
+        return;
+    }
+    let project = Project::new("fit.py", "pass");
+    shell(&project, "python3 -m venv --without-pip other; mkdir data; touch data/rows.pt");
+    project.write(".musterignore", "data\n");
+    muster(&project, "data add set ./fit.py").ok();
+    let line = "run --name fit --no-install --volume set@1:data -- other/bin/python fit.py";
+    let mut command = project.instance.command(&line.split(' ').collect::<Vec<_>>());
+    command.current_dir(&project.folder).env("VIRTUAL_ENV", "/nowhere");
+    Outcome::of(command.output().unwrap()).ok();
+
+    let planned = muster(&project, "run --from fit --dry-run").ok();
+    assert_has(&planned.stdout, &["muster.dev/environment: host"]);
+    assert!(!planned.stderr.contains(" data"), "{planned:#?}");
+}
+
+#[test]
 #[ignore = "verify: needs Chromium"]
 fn pipeline_runs_differ_in_the_inputs_and_the_curves_of_steps() {
     let Some(browser) = muster_tests::Browser::start() else { return };
@@ -283,9 +302,9 @@ fn a_key_is_in_no_view_and_its_files_keep_their_other_lines() {
 #[test]
 fn after_an_interrupt_a_manifest_is_resumed_unless_its_code_was_edited() {
     for workspace in ["private", "shared"] {
-        // Neither its result, which looks like settings, nor a secret is an edit.
+        // Its result, which looks like settings, a secret and a new mode are no edits.
         let script = "echo $$ > result.json; echo start $MUSTER_GENERATION; exec sleep 1000";
-        let project = Project::new("fit.sh", script);
+        let project = Project::new("fit.sh", &format!("API_KEY=sesame true; {script}"));
         project.write("db.yaml", "password: private\n");
         project.write("result.json", "0\n");
         let manifest = Job::shell("fit", 0, "sh fit.sh").write(&project.folder);
@@ -301,9 +320,12 @@ fn after_an_interrupt_a_manifest_is_resumed_unless_its_code_was_edited() {
         };
 
         interrupt(1);
+        shell(&project, "chmod +x fit.sh");
         interrupt(2);
-        project.write("fit.sh", "echo corrected");
+        project.write("fit.sh", "API_KEY=sesame echo corrected");
         assert_has(&project.instance.muster(&words).ok().stderr, &["this is fit@2;"]);
-        assert_has(&muster(&project, "diff fit@1 fit").ok().stdout, &["+echo corrected"]);
+        let compared = muster(&project, "diff fit@1 fit").ok().stdout;
+        assert_has(&compared, &["echo corrected", "phase Interrupted Succeeded"]);
+        assert!(!compared.contains("sesame"), "{compared}");
     }
 }

@@ -265,18 +265,17 @@ impl Project {
     }
 }
 
-/// Uploads what would be recorded of a directory for a run in place, to compare it with `run`.
+/// Uploads what would be recorded of a directory for a run in place, to compare it with `record`.
 pub(crate) async fn send_sources(
     client: &Client,
     global: &Global,
     directory: &Path,
-    run: api::RunName,
+    record: &RunRecord,
 ) -> Result<api::RecordCodeRequest, Failure> {
     let Some(root) = source_root(directory) else {
         return Err(Failure::usage("a home directory or a public one is not read as a project"));
     };
     // The run may have recorded less than its repository.
-    let record: RunRecord = crate::json::decode(&client.run_record(run).await?.json)?;
     let root = if record.root() == Some(directory) { directory.to_owned() } else { root };
 
     let mut recording = Recording::default();

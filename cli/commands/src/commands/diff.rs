@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use muster_client::{Client, Error as ClientError, api};
 use muster_model::ErrorCode;
+use muster_model::run_record::RunRecord;
 use muster_web::comparison::{Comparison, FileChange, Row};
 use serde_json::json;
 
@@ -42,7 +43,10 @@ pub(super) async fn run(global: &Global, args: &Diff) -> Result<ExitCode, Failur
             let runs = vec![first, find(&client, global, second).await?];
             compare(&client, runs, String::new()).await?
         }
-        None => compare_with_folder(&client, global, first, &std::env::current_dir()?).await?,
+        None => {
+            let record = decode(&client.run_record(first.clone()).await?.json)?;
+            compare_with_folder(&client, global, first, &record, &std::env::current_dir()?).await?
+        }
     };
 
     let files = comparison.code.iter().flat_map(|changes| &changes.files);
@@ -90,9 +94,10 @@ pub(super) async fn compare_with_folder(
     client: &Client,
     global: &Global,
     run: api::RunName,
+    record: &RunRecord,
     directory: &Path,
 ) -> Result<Comparison, Failure> {
-    let sources = recording::send_sources(client, global, directory, run.clone()).await?;
+    let sources = recording::send_sources(client, global, directory, record).await?;
     let mut comparison = compare(client, vec![run], sources.code).await?;
     if comparison.runs.len() == 1 {
         let message = "a comparison with the working folder needs a coordinator of version 0.6";
@@ -168,7 +173,7 @@ fn print_values(comparison: &Comparison, shows_equal: bool) {
     }
 }
 
-fn print_file(FileChange { path, change, diff, reason }: &FileChange) {
+fn print_file(FileChange { path, change, diff, reason, .. }: &FileChange) {
     line("");
     if let Some(reason) = reason {
         line(format!("{} was {change} ({reason})", printable(path)));

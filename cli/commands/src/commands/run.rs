@@ -404,9 +404,10 @@ async fn create(
         for job in existing {
             match delete_ended(client, global, &job).await? {
                 Existing::Gone => any_deleted = true,
-                Existing::Suspended => {
-                    let edited =
-                        edits::follow_interruption(client, global, manifest, recording, &job);
+                Existing::Suspended(object) => {
+                    let edited = edits::is_edited_after_interrupt(
+                        client, global, manifest, recording, &job, *object,
+                    );
                     if Box::pin(edited).await? {
                         node_files::save(client, global, &job).await?;
                         replace(client, &job, "interrupted, and edited since").await?;

@@ -45,6 +45,9 @@ pub struct FileChange {
     pub diff: Option<String>,
     /// Why there is no diff.
     pub reason: Option<String>,
+    /// Whether only the right to run it differs.
+    #[serde(default)]
+    pub only_mode: bool,
 }
 
 /// Returns the code of a job, if the caller may copy its files. It may have expired.
@@ -98,7 +101,8 @@ pub(super) fn changes(
         if paths.len() > MAX_FILES {
             notes.push(format!("{} more files of {to} differ", paths.len() - MAX_FILES));
         }
-        let files = paths.into_iter().take(MAX_FILES).map(|path| differ.file(path, old, new));
+        let files =
+            paths.into_iter().take(MAX_FILES).filter_map(|path| differ.file(path, old, new));
         let from = runs[0].run.name.clone();
         let uncertain = runs[0].is_code_uncertain || facts.is_code_uncertain;
         changes.push(CodeChanges { from, to, files: files.collect(), uncertain });
@@ -143,8 +147,8 @@ fn file_at(list: &List, path: &Path) -> Option<EntryKind> {
     }
 }
 
-/// A text, or the reason why it is not shown.
-type Shown = std::result::Result<String, &'static str>;
+/// Texts, or the reason why they are not shown.
+type Shown<T> = std::result::Result<T, &'static str>;
 
 struct Differ<'s> {
     store: &'s Store,
@@ -154,43 +158,72 @@ struct Differ<'s> {
 }
 
 impl Differ<'_> {
-    fn file(&mut self, path: &Path, old: &List, new: &List) -> FileChange {
+    /// Returns `None` if the files differ only in secrets that one record has left out.
+    fn file(&mut self, path: &Path, old: &List, new: &List) -> Option<FileChange> {
         let old = file_at(old, path);
         let new = file_at(new, path);
-        let change = match (&old, &new) {
-            (None, _) => "added",
-            (_, None) => "removed",
-            _ => "changed",
+        let texts = self.texts(path, old.as_ref(), new.as_ref());
+        let has_same_text = texts.as_ref().is_ok_and(|[before, after]| before == after);
+        let (change, only_mode) = match (&old, &new) {
+            (None, _) => ("added", false),
+            (_, None) => ("removed", false),
+            (
+                Some(EntryKind::File { content: old_content, mode: old_mode }),
+                Some(EntryKind::File { content, mode }),
+            ) if has_same_text || old_content == content => {
+                if old_mode == mode {
+                    return None;
+                }
+                ("changed", true)
+            }
+            _ => ("changed", false),
         };
-        let diff = self.diff(path, old.as_ref(), new.as_ref());
-        FileChange {
+
+        let diff = if only_mode {
+            Err("only its mode")
+        } else if has_same_text {
+            Err("empty")
+        } else {
+            texts.map(|texts| self.diff(path, old.as_ref(), new.as_ref(), &texts))
+        };
+        Some(FileChange {
             path: path.display().to_string(),
             change: change.into(),
             reason: diff.as_ref().err().map(|reason| (*reason).to_owned()),
             diff: diff.ok(),
-        }
+            only_mode,
+        })
     }
 
-    fn diff(&mut self, path: &Path, old: Option<&EntryKind>, new: Option<&EntryKind>) -> Shown {
-        if self.bytes > MAX_DIFF_BYTES || Instant::now() > self.deadline {
-            return Err("too many changes to show");
-        }
-        let before = self.text(path, old)?;
-        let after = self.text(path, new)?;
-        if before == after {
-            return Err(if old.and(new).is_some() { "only its mode" } else { "empty" });
-        }
-
+    fn diff(
+        &mut self,
+        path: &Path,
+        old: Option<&EntryKind>,
+        new: Option<&EntryKind>,
+        [before, after]: &[String; 2],
+    ) -> String {
         let name = |side: &str, file: Option<&EntryKind>| {
             file.map_or("/dev/null".to_owned(), |_| format!("{side}/{}", path.display()))
         };
-        let lines = TextDiff::configure().deadline(self.deadline).diff_lines(&before, &after);
+        let lines = TextDiff::configure().deadline(self.deadline).diff_lines(before, after);
         let diff = lines.unified_diff().header(&name("a", old), &name("b", new)).to_string();
         self.bytes += diff.len();
-        Ok(diff)
+        diff
     }
 
-    fn text(&self, path: &Path, file: Option<&EntryKind>) -> Shown {
+    fn texts(
+        &self,
+        path: &Path,
+        old: Option<&EntryKind>,
+        new: Option<&EntryKind>,
+    ) -> Shown<[String; 2]> {
+        if self.bytes > MAX_DIFF_BYTES || Instant::now() > self.deadline {
+            return Err("too many changes to show");
+        }
+        without_secrets(path, &self.text(old)?, &self.text(new)?).ok_or("may hold secrets")
+    }
+
+    fn text(&self, file: Option<&EntryKind>) -> Shown<String> {
         let content = match file {
             Some(EntryKind::File { content, .. }) => content,
             Some(EntryKind::Link(to)) => return Ok(format!("a link to {}\n", to.display())),
@@ -200,9 +233,42 @@ impl Differ<'_> {
             return Err("too large to show");
         }
         let bytes = self.store.read(content).map_err(|_| "the coordinator cannot read it")?;
-        let text = String::from_utf8(bytes).ok().filter(|it| !it.contains('\0')).ok_or("binary")?;
-        let has_secret_name = path.ancestors().any(has_secret_name);
-        let shown = if has_secret_name { None } else { file_without_secrets(path, &text, hidden) };
-        shown.ok_or("may hold secrets")
+        String::from_utf8(bytes).ok().filter(|it| !it.contains('\0')).ok_or("binary")
+    }
+}
+
+/// Hides the secrets in two versions of a file, or returns `None` if it is secret as a whole.
+///
+/// A sent folder keeps its secrets, and the record of a run in place has `REDACTED` instead. So
+/// secrets get tags that tell them apart only if both versions have some.
+fn without_secrets(path: &Path, before: &str, after: &str) -> Option<[String; 2]> {
+    if path.ancestors().any(has_secret_name) {
+        return None;
+    }
+    let hide_both = |hide: fn(&str) -> String| {
+        Some([file_without_secrets(path, before, hide)?, file_without_secrets(path, after, hide)?])
+    };
+    let redacted = hide_both(|_| "REDACTED".to_owned())?;
+    if redacted[0] == before || redacted[1] == after { Some(redacted) } else { hide_both(hidden) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_differ_only_if_both_versions_have_them() {
+        let sent = "API_KEY=sesame fit --lr 1";
+        for (other, is_same) in [
+            ("API_KEY=REDACTED fit --lr 1", true),
+            ("API_KEY=REDACTED fit --lr 2", false),
+            ("API_KEY=sesame2 fit --lr 1", false),
+        ] {
+            for [before, after] in [[sent, other], [other, sent]] {
+                let shown = without_secrets(Path::new("fit.sh"), before, after).unwrap();
+                assert_eq!(shown[0] == shown[1], is_same, "{shown:?}");
+                assert!(!shown.concat().contains("sesame"), "{shown:?}");
+            }
+        }
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn job_with_name(refusal: &api::Refused) -> Option<api::Ref> {
 /// The state of an existing job whose name a new job needs.
 pub(super) enum Existing {
     Gone,
-    Suspended,
+    Suspended(Box<api::Object>),
     Active,
 }
 
@@ -60,13 +60,13 @@ pub(super) async fn delete_ended(
     job: &api::Ref,
 ) -> Result<Existing, Failure> {
     let Some(object) = fetch_existing(client, job).await? else { return Ok(Existing::Gone) };
-    let summary = object.summary.unwrap_or_default();
+    let summary = object.summary.clone().unwrap_or_default();
     match summary.phase() {
         Some(JobPhase::Succeeded | JobPhase::Failed) => {
             node_files::save(client, global, job).await?;
             replace(client, job, &summary.phase.to_lowercase()).await
         }
-        Some(JobPhase::Suspended) => Ok(Existing::Suspended),
+        Some(JobPhase::Suspended) => Ok(Existing::Suspended(Box::new(object))),
         _ => Ok(Existing::Active),
     }
 }
