@@ -191,4 +191,12 @@ fn only_its_own_option_makes_prune_delete_the_saved_files() {
     assert_eq!(std::fs::read_to_string(&model).unwrap(), "weights\n");
     assert_eq!(prune(&["--saved-files"])[0]["outcome"], "deleted");
     assert!(!model.exists());
+
+    project.run(&["--name", "once", "--rm", "--image", "busybox", "--", "true"]).ok();
+    project.instance.muster(&["wait", "once", "--for", "delete"]).ok();
+    for (option, rows) in [("--outputs", "run/once\n"), ("--saved-files", "")] {
+        prune(&[option]);
+        let listed = project.instance.muster(&["get", "runs", "once", "-o", "name"]).ok();
+        assert_eq!(listed.stdout, rows);
+    }
 }

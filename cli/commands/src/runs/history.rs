@@ -107,6 +107,11 @@ impl RunHistory {
         Ok(files(&self.folder, "log")?.pop())
     }
 
+    /// Returns the files with the records and those with the logs, each with the oldest first.
+    pub(crate) fn records_and_logs(&self) -> io::Result<[Vec<PathBuf>; 2]> {
+        Ok([files(&self.folder, "json")?, files(&self.folder, "log")?])
+    }
+
     pub(crate) fn folder(&self) -> &Path {
         &self.folder
     }
@@ -197,8 +202,7 @@ impl RunHistory {
         fs::create_dir_all(&self.folder)?;
         let text = serde_json::to_vec(&run).map_err(io::Error::other)?;
         create_private(&self.folder.join(format!("{now}.json")))?.write_all(&text)?;
-        for extension in ["json", "log"] {
-            let paths = files(&self.folder, extension)?;
+        for paths in self.records_and_logs()? {
             for old in paths.iter().take(paths.len().saturating_sub(MAX_RUNS_KEPT)) {
                 fs::remove_file(old)?;
             }

@@ -62,7 +62,7 @@ pub(crate) struct Prune {
     /// Also delete runs that have outputs on their nodes, together with these files.
     #[arg(long)]
     pub(crate) outputs: bool,
-    /// Also delete the copies of replaced runs' files on this machine, which may be the last ones.
+    /// Also delete this machine's saved files, logs and records of runs, perhaps the last copies.
     #[arg(long)]
     pub(crate) saved_files: bool,
     /// Delete runs in all namespaces.

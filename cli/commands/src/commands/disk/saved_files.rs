@@ -1,4 +1,4 @@
-//! The part of `muster disk prune` for the copies that `muster run` makes of replaced runs' files.
+//! The part of `muster disk prune` for what `muster run` saves of replaced and removed runs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::exit::Failure;
 use crate::output::{counted, line, print_message};
 use crate::runs::history::RunHistory;
 
-/// The copy of one run's files.
+/// The copy of one run's files, its log or its record.
 struct SavedFiles {
     namespace: String,
     name: String,
@@ -50,7 +50,8 @@ pub(super) fn prune(global: &Global, args: &Prune, is_text: bool) -> Result<Vec<
         let (outcome, verb) = if args.dry_run {
             (Outcome::WouldBeDeleted, "would be deleted")
         } else {
-            fs::remove_dir_all(&path)?;
+            let remove = if path.is_dir() { fs::remove_dir_all } else { fs::remove_file };
+            remove(&path)?;
             (Outcome::Deleted, "deleted")
         };
         if is_text {
@@ -81,16 +82,22 @@ fn select(global: &Global, args: &Prune) -> Result<Vec<SavedFiles>, Failure> {
                 continue;
             }
             // A copy is named after the time at which it was made.
-            let folder = RunHistory::of(global, &namespace, &name)?.files_folder();
+            let history = RunHistory::of(global, &namespace, &name)?;
+            let folder = history.files_folder();
             let mut copies = folders_in(&folder)?;
             copies.retain(|copy| !copy.starts_with('.'));
-            copies.truncate(copies.len().saturating_sub(args.keep));
-            for path in copies.iter().map(|copy| folder.join(copy)).filter(|path| is_old(path)) {
-                selected.push(SavedFiles {
-                    namespace: namespace.clone(),
-                    name: name.clone(),
-                    path,
-                });
+            let mut series: Vec<Vec<PathBuf>> =
+                vec![copies.iter().map(|copy| folder.join(copy)).collect()];
+            // Without the option, only the copies are large enough to be mentioned.
+            if args.saved_files {
+                series.extend(history.records_and_logs()?);
+            }
+
+            for mut paths in series {
+                paths.truncate(paths.len().saturating_sub(args.keep));
+                selected.extend(paths.into_iter().filter(|path| is_old(path)).map(|path| {
+                    SavedFiles { namespace: namespace.clone(), name: name.clone(), path }
+                }));
             }
         }
     }
