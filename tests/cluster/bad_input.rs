@@ -149,6 +149,9 @@ fn what_does_not_exist_is_named() {
     let outcome = instance.muster(&["get", "pytorchjbos"]);
     assert!(outcome.code == 3 && outcome.stderr.contains("M1002"), "{outcome:#?}");
     assert!(outcome.stderr.contains("did you mean pytorchjobs?"), "{outcome:#?}");
+    let outcome = instance.muster(&["get", "nobody"]);
+    assert!(outcome.code == 3 && outcome.stderr.contains("M1002"), "{outcome:#?}");
+    assert!(!outcome.stderr.contains("`job nobody`"), "{outcome:#?}");
     let outcome = instance.muster(&["delete", "nobody", "--ignore-not-found"]);
     assert_eq!(outcome.code, 0, "{outcome:#?}");
 }

@@ -8,7 +8,7 @@ use muster_apimachinery::LabelSelector;
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
 use muster_kinds::Resource;
-use muster_model::{JobName, ObjectMeta};
+use muster_model::{ErrorCode, JobName, ObjectMeta};
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
@@ -130,7 +130,8 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
 
         if selection.names.is_empty() {
             let list = client.list(list_request(global, args, &selection.kind));
-            let reply = Spinner::show_during("listing", list).await?;
+            let reply = Spinner::show_during("listing", list).await;
+            let reply = reply.map_err(|error| explain_unknown_word(error.into(), &args.what))?;
             omitted += reply.omitted.unwrap_or(0);
             found.extend(reply.items);
         }
@@ -177,6 +178,20 @@ async fn select_by_name(
         print_message(format!("tip: {VOLUMES_TIP}"));
     }
     Ok(found.map(|Target { kind, name }| Selection { kind, names: vec![name] }))
+}
+
+/// The coordinator takes a single word for a type, once no object has turned out to have that name.
+fn explain_unknown_word(failure: Failure, words: &[String]) -> Failure {
+    let [word] = words else { return failure };
+    let may_be_name = JobName::for_lookup(word).is_ok() && Resource::similar(word).is_none();
+    if !may_be_name || failure.code() != Some(ErrorCode::UNKNOWN_KIND) {
+        return failure;
+    }
+    let message = format!(
+        "found no object or type {word:?}; `muster get` lists the jobs, and `muster api-resources` \
+         the types"
+    );
+    Failure::refused(ErrorCode::UNKNOWN_KIND, message)
 }
 
 async fn print_pods(
