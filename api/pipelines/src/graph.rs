@@ -266,6 +266,7 @@ fn prepend_entry(
         state: evaluation.state,
         error: evaluation.error.clone(),
         step: None,
+        is_distributed: false,
         inputs: json!({"parameters": inputs.parameters, "artifacts": inputs.artifacts}),
         outputs: evaluation.outputs.clone(),
     };

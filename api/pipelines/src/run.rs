@@ -261,6 +261,8 @@ pub struct TaskProgress {
     pub error: Option<String>,
     /// The id of the current attempt, if the task runs a container.
     pub step: Option<crate::StepId>,
+    /// Whether the step asks for a number of ranks, which may write on different nodes.
+    pub is_distributed: bool,
     /// The resolved input parameters and artifacts.
     pub inputs: Value,
     /// The outputs, once the task has succeeded.

@@ -256,6 +256,7 @@ fn the_cached_artifacts_of_a_deleted_run_travel_whole_or_not_at_all_and_outlive_
     run(&cluster, "delete pipelinerun first");
     run(&cluster, "cp run://second/whole/out whole");
     assert_eq!(cluster.read("whole"), "42\n");
+    assert_eq!(cluster.muster(&["cp", "run://second/shards/out", "shards"]).code, 1);
 
     let read = |name, artifact: &Value| {
         let pipeline = ShellPipeline::new("imports")

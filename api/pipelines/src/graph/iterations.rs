@@ -198,6 +198,7 @@ impl TaskProgress {
             state: evaluation.state,
             error: evaluation.error.clone(),
             step: None,
+            is_distributed: false,
             inputs: Value::Null,
             outputs: evaluation.outputs.clone(),
         }

@@ -1,5 +1,7 @@
 //! Evaluates steps, the tasks that run a container or an importer.
 
+use muster_model::ObjectMeta as _;
+use muster_model::annotations::WORLD_SIZE;
 use serde_json::{Value, json};
 
 use super::inputs::apply_defaults;
@@ -102,6 +104,7 @@ impl Evaluator<'_> {
             state: evaluation.state,
             error: evaluation.error.clone(),
             step: executor.container.is_some().then_some(id.clone()),
+            is_distributed: inputs.settings.metadata.annotation(WORLD_SIZE).is_some(),
             inputs: json!({"parameters": inputs.parameters, "artifacts": inputs.artifacts}),
             outputs: evaluation.outputs.clone(),
         });

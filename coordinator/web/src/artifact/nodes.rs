@@ -56,6 +56,12 @@ impl<'a> NodeRequest<'a> {
         let (Some(_), Some(folder)) = (&task.step, StepFolder::of_artifact(self.uri)) else {
             return Err(unreadable());
         };
+        if task.is_distributed {
+            return Err(not_found(format!(
+                "{deleted}, so the nodes on which its ranks wrote are unknown. Run the pipeline \
+                 again with --no-cache."
+            )));
+        }
         let survey = self.survey(folder).await;
         if survey.locate(folder) == Whereabouts::Missing(Missing::Unknown) {
             return Err(unreadable());
@@ -76,9 +82,10 @@ impl<'a> NodeRequest<'a> {
     }
 
     /// Checks the account with which a node would read the folder of a deleted step.
-    fn require_owner(&self, node: NodeId, owner: Option<u32>) -> Result<()> {
-        let is_isolated =
-            self.state.node(node).is_none_or(|it| it.label(ISOLATION_LABEL).is_some());
+    fn require_owner(&self, owner: Option<u32>) -> Result<()> {
+        // The step may have run on another node than the one that has its files now.
+        let mut nodes = self.state.tables().nodes.iter();
+        let is_isolated = nodes.any(|(_, node)| node.label(ISOLATION_LABEL).is_some());
         // What root owns is read without any account's rights.
         let is_allowed = owner.is_some_and(|uid| {
             uid == 0 || self.caller.may_use_account(self.state, self.namespace, uid)
@@ -128,7 +135,7 @@ impl<'a> NodeRequest<'a> {
     ) -> Result<Chunks> {
         match survey.producer(folder) {
             Some(producer) => self.require_account(producer)?,
-            None => self.require_owner(node, survey.owner(node, folder))?,
+            None => self.require_owner(survey.owner(node, folder))?,
         }
 
         let call = wire::FilesCall {
