@@ -256,7 +256,7 @@ fn the_cached_artifacts_of_a_deleted_run_travel_whole_or_not_at_all_and_outlive_
     run(&cluster, "delete pipelinerun first");
     run(&cluster, "cp run://second/whole/out whole");
     assert_eq!(cluster.read("whole"), "42\n");
-    assert_eq!(cluster.muster(&["cp", "run://second/shards/out", "shards"]).code, 1);
+    assert_eq!(cluster.muster(&["cp", "run://second/shards/out", "shards"]).code, 3);
 
     let read = |name, artifact: &Value| {
         let pipeline = ShellPipeline::new("imports")
@@ -279,7 +279,7 @@ fn the_cached_artifacts_of_a_deleted_run_travel_whole_or_not_at_all_and_outlive_
     cluster.shell_on(NODE_1, &format!("chown -R 61002 {}", copies.display())).ok();
     let copy = ["cp", "run://second/unread/out", "foreign"];
     let refused = cluster.muster(&copy);
-    assert!(refused.code == 1 && refused.stderr.contains("Unix account"), "{refused:?}");
+    assert!(refused.code == 3 && refused.stderr.contains("Unix account"), "{refused:?}");
     cluster.admin(&["account", "map", TeamCluster::MEMBER, "--to=ada", "--uid=61002"]).ok();
     cluster.muster(&copy).ok();
 }
