@@ -6,6 +6,7 @@ use muster_environments::Requirement;
 use muster_model::annotations::{ENVIRONMENT, JobOptions, PACKAGES, RUNTIME, VIRTUAL_ENVIRONMENT};
 use muster_model::run_record::{PackageOrigin, Python, RunRecord, Software, SoftwareSource};
 use muster_model::{ObjectMeta, matches_any_pattern};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::{edit_list, for_each_template};
@@ -18,6 +19,22 @@ const TOOLS: &str = "pip distribute pkg-resources conda conda-* anaconda* mamba 
 /// The node chooses a build of torch for its driver, and that build requires its own.
 const GPU_LIBRARIES: &str = "triton pytorch-triton* nvidia-* cuda-*";
 
+#[derive(Deserialize)]
+struct Template {
+    spec: Pod,
+}
+
+#[derive(Deserialize)]
+struct Pod {
+    containers: Vec<Container>,
+}
+
+#[derive(Deserialize)]
+struct Container {
+    #[serde(default)]
+    command: Vec<String>,
+}
+
 /// Returns the user's virtual environment, if the run had one. An environment that was only active
 /// does not count if the command names another Python, whose packages are then the recorded ones.
 pub fn own_environment(record: &RunRecord) -> Option<PathBuf> {
@@ -25,8 +42,11 @@ pub fn own_environment(record: &RunRecord) -> Option<PathBuf> {
     let directory = Path::new(JobOptions::of(&record.manifest).submit_dir.unwrap_or_default());
     let mut names_other_python = false;
     for_each_template(&mut record.manifest.clone(), &mut |template| {
-        if let Some(Value::String(program)) = template.pointer("/spec/containers/0/command/0") {
-            names_other_python |= is_python(std::slice::from_ref(program))
+        if let Ok(Template { spec }) = Template::deserialize(&*template)
+            && let Some(Container { command }) = spec.containers.first()
+            && let Some(program) = command.first()
+        {
+            names_other_python |= is_python(command)
                 && program.contains('/')
                 && !directory.join(program).starts_with(&own);
         }
