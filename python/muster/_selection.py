@@ -49,13 +49,20 @@ class Selection:
         self._connection = Connection(socket)
 
     def request(self, timeout: int, *, may_read: bool) -> None:
+        has_moved = is_in_new_directory(self._requested)
+        if has_moved:
+            # This folder may become that of all ranks, which use it only if they see it. The
+            # session reports a folder that cannot be created.
+            with suppress(OSError):
+                self._requested.mkdir(parents=True, exist_ok=True)
+
         call = {
             "rank": self._ranks.rank,
             "local_rank": self._ranks.local_rank,
             "local_size": self._ranks.local_size,
             "timeout": timeout + _EXTRA_WAIT_MILLISECONDS,
             "restarts": self._restarts,
-            "needs_folder": is_in_new_directory(self._requested),
+            "needs_folder": has_moved,
             "identity": self.identity,
         }
         self._connection.send({"select": {**call, "may_read": may_read}})
@@ -101,7 +108,7 @@ class Selection:
         )
 
     def root(self, *, has_upload: bool) -> Path:
-        """Returns the training's folder: the one with its checkpoints, or else that of rank 0."""
+        """Returns the training's folder: the one with its checkpoints, or else the first claimed."""
         own = self._requested / self.folder_name
         if self._recorded is None or Folders(own).has_checkpoints():
             return own

@@ -1,13 +1,16 @@
-"""How the module learns the exit code of its process."""
+"""How the module selects the folder of its training, and learns the exit code of its process."""
 
 import pickle
+import socket
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
 
 from muster import _selection
+from muster._ranks import Ranks
 
 
 @pytest.fixture(autouse=True)
@@ -57,3 +60,21 @@ def test_the_exit_of_another_thread_is_no_failure():
 def test_the_wrapper_can_be_pickled():
     _selection._watch_exit()
     assert pickle.loads(pickle.dumps(sys.exit)) is sys.exit
+
+
+@pytest.mark.parametrize("rank", [0, 1])
+def test_a_new_folder_exists_before_other_ranks_can_learn_of_it(rank, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    folder = tmp_path / "checkpoints"
+    with socket.socket(socket.AF_UNIX) as shim, ThreadPoolExecutor() as pool:
+        shim.bind("shim")
+        shim.listen()
+        selection = _selection.Selection("./shim", Ranks(rank=rank), None, folder)
+        request = pool.submit(selection.request, 1000, may_read=False)
+
+        with shim.accept()[0] as connection:
+            assert b"select" in connection.recv(4096)
+            assert folder.is_dir()
+            connection.sendall(b'{"reply": "unavailable"}\n')
+            request.result()
+        selection.close()
