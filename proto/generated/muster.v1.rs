@@ -7917,6 +7917,9 @@ pub struct FilesCall {
     /// Whether another run was in its folder that this node has not observed.
     #[prost(bool, tag = "11")]
     pub has_unseen_rival: bool,
+    /// With step_folder: the owner that the coordinator has checked. A folder of another is refused.
+    #[prost(uint32, optional, tag = "12")]
+    pub step_folder_owner: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClaimWanted {

@@ -73,6 +73,14 @@ impl State {
             || matches!(own, Some(Ok(mapping)) if mapping.uid == uid)
     }
 
+    /// Whether a uid is that of a user's own account, as which no manifest of a namespace may run.
+    pub fn is_personal_account(&self, uid: u32, namespace: &Namespace) -> bool {
+        let mut mappings = self.objects_of(MAPPINGS).map(|(key, it)| it.spec::<Mapping>(key));
+        // An unreadable mapping may have any uid.
+        self.run_as(namespace).unwrap_or_default() == RunAs::OwnAccount
+            && mappings.any(|mapping| mapping.map_or(true, |mapping| mapping.uid == uid))
+    }
+
     fn mapping(&self, user: &UserName) -> Option<&Object> {
         self.tables().objects.get(&mapping_key(self, user)?)
     }

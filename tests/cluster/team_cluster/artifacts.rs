@@ -167,6 +167,16 @@ fn the_files_of_all_ranks_reach_later_steps_and_the_workspace_stays_on_one_node(
     let archive = download(&cluster, "gangs", "train");
     assert!(archive.contains("rank-0") && archive.contains("rank-1"), "{archive}");
 
+    // A folder with the name of the member's step may have been another user's before.
+    for node in TeamCluster::NODES {
+        let copies = cluster.machines.data(node).join("agent/artifact-copies");
+        cluster.shell_on(node, &format!("chown -R 61002 {}", copies.display())).ok();
+    }
+    run(&cluster, "cp run://gangs/train/out of-nobody");
+    cluster.admin(&["account", "map", "bob", "--to=bob", "--uid=61002"]).ok();
+    let refused = cluster.muster(&["cp", "run://gangs/train/out", "of-bob"]);
+    assert!(refused.code == 3 && refused.stderr.contains("Unix account"), "{refused:?}");
+
     // The label means something only with the value `true`.
     for node in ["node-1", "node-2"] {
         cluster.admin(&["nodes", "label", node, "muster.dev/shared-claims=false"]).ok();

@@ -10,10 +10,12 @@ use muster_model::{AccessRole, ISOLATION_LABEL, Namespace, NodeId, Rank, Replica
 use muster_pipelines::{StepFolder, TaskProgress};
 use muster_proto::v1 as wire;
 use muster_sessions::{FolderSurvey, Missing, Whereabouts};
-use muster_state::{Job, State};
+use muster_state::{Job, Node, State};
 
 use super::{ARCHIVE_ROOT, Chunks};
 use crate::subject::{Result, not_found};
+
+const FOREIGN_OWNER: &str = "belongs to neither your Unix account nor that of the namespace";
 
 /// A caller's request for the artifact at `uri`.
 pub(super) struct NodeRequest<'a> {
@@ -31,7 +33,7 @@ impl<'a> NodeRequest<'a> {
         let Some(folder) = StepFolder::of_artifact(self.uri) else {
             return Ok(self.read_as(job));
         };
-        let survey = self.survey(folder).await;
+        let mut survey = self.survey(folder).await;
 
         let node = match survey.locate(folder) {
             // An agent of version 0.3 does not take part in the survey.
@@ -41,7 +43,7 @@ impl<'a> NodeRequest<'a> {
             {
                 return Ok(self.read_as(job));
             }
-            _ => self.gather(&survey, folder).await?,
+            _ => self.gather(&mut survey, folder).await?,
         };
         if survey.writers(folder).first() == Some(&node) && survey.has_original(node, folder) {
             return Ok(self.read_as(job));
@@ -62,12 +64,12 @@ impl<'a> NodeRequest<'a> {
                  again with --no-cache."
             )));
         }
-        let survey = self.survey(folder).await;
+        let mut survey = self.survey(folder).await;
         if survey.locate(folder) == Whereabouts::Missing(Missing::Unknown) {
             return Err(unreadable());
         }
 
-        let node = self.gather(&survey, folder).await?;
+        let node = self.gather(&mut survey, folder).await?;
         if let Some(silent) = survey.silent_node(node, folder) {
             return Err(not_found(format!(
                 "{deleted}, and node {silent}, which does not respond, may have a part of it."
@@ -81,21 +83,46 @@ impl<'a> NodeRequest<'a> {
             .map_err(|status| ApiStatus::new(StatusReason::Forbidden, status.message()))
     }
 
-    /// Checks the account with which a node would read the folder of a deleted step.
-    fn require_owner(&self, owner: Option<u32>) -> Result<()> {
-        // The step may have run on another node than the one that has its files now.
-        let mut nodes = self.state.tables().nodes.iter();
-        let is_isolated = nodes.any(|(_, node)| node.label(ISOLATION_LABEL).is_some());
+    /// Whether the caller may read with the rights of a folder's owner.
+    fn may_read_as(&self, owner: u32) -> bool {
         // What root owns is read without any account's rights.
-        let is_allowed = owner.is_some_and(|uid| {
-            uid == 0 || self.caller.may_use_account(self.state, self.namespace, uid)
+        owner == 0 || self.caller.may_use_account(self.state, self.namespace, owner)
+    }
+
+    /// Checks the account with which a node would read the folder of a step that exists. The name
+    /// of a folder does not prove its owner, because any job of the namespace can rename it.
+    fn require_owner(&self, node: NodeId, owner: Option<u32>) -> Result<()> {
+        // Other owners are usual for files from network storage or a node without isolation.
+        let is_of_other_user = owner.is_some_and(|owner| {
+            !self.may_read_as(owner) && self.state.is_personal_account(owner, self.namespace)
         });
-        if is_allowed || !is_isolated || self.caller.has_role(AccessRole::Admin, None) {
+        if is_of_other_user && self.state.node(node).is_some_and(isolates_users) {
+            return self.require_admin(FOREIGN_OWNER);
+        }
+        Ok(())
+    }
+
+    /// Checks the account with which a node would read the folder of a deleted step.
+    fn require_owner_of_deleted(&self, owner: Option<u32>) -> Result<()> {
+        // The step may have run on another node than the one that has its files now.
+        if !self.state.tables().nodes.iter().any(|(_, node)| isolates_users(node)) {
+            return Ok(());
+        }
+        match owner {
+            Some(owner) if self.may_read_as(owner) => Ok(()),
+            Some(_) => self.require_admin(FOREIGN_OWNER),
+            None => self.require_admin(
+                "is from a job that was deleted, and its node does not say who owns it",
+            ),
+        }
+    }
+
+    fn require_admin(&self, reason: &str) -> Result<()> {
+        if self.caller.has_role(AccessRole::Admin, None) {
             return Ok(());
         }
         let message = format!(
-            "The job that wrote {} was deleted, and did not run as your Unix account or that of \
-             the namespace. Ask an admin of the cluster to copy it, or run the pipeline again with \
+            "{} {reason}. Ask an admin of the cluster to copy it, or run the pipeline again with \
              --no-cache.",
             self.uri
         );
@@ -110,13 +137,19 @@ impl<'a> NodeRequest<'a> {
     }
 
     /// Returns a node that has all of a folder, after copying its parts there if needed.
-    async fn gather(&self, survey: &FolderSurvey<'_>, folder: StepFolder<'_>) -> Result<NodeId> {
+    async fn gather(
+        &self,
+        survey: &mut FolderSurvey<'a>,
+        folder: StepFolder<'a>,
+    ) -> Result<NodeId> {
         let uri = self.uri;
         match survey.locate(folder) {
             Whereabouts::Whole(nodes) => Ok(nodes[0]),
             Whereabouts::Spread(nodes) => {
                 let copied = survey.copy_to(nodes[0], folder).await;
                 copied.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))?;
+                // The copy need not have the owner of this node's part.
+                *survey = self.survey(folder).await;
                 Ok(nodes[0])
             }
             Whereabouts::Missing(missing) => {
@@ -133,9 +166,13 @@ impl<'a> NodeRequest<'a> {
         node: NodeId,
         folder: StepFolder<'_>,
     ) -> Result<Chunks> {
+        let owner = survey.owner(node, folder);
         match survey.producer(folder) {
-            Some(producer) => self.require_account(producer)?,
-            None => self.require_owner(survey.owner(node, folder))?,
+            Some(producer) => {
+                self.require_account(producer)?;
+                self.require_owner(node, owner)?;
+            }
+            None => self.require_owner_of_deleted(owner)?,
         }
 
         let call = wire::FilesCall {
@@ -145,6 +182,8 @@ impl<'a> NodeRequest<'a> {
                 ..wire::FilesWanted::default()
             }),
             step_folder: Some(survey.to_wire(folder)),
+            // A folder of an unknown owner must not be read with the rights of any account.
+            step_folder_owner: Some(owner.unwrap_or(0)),
             ..wire::FilesCall::default()
         };
         Ok(self.context.calls.read_files(Some(node), call).map_err(io::Error::other).boxed())
@@ -171,4 +210,8 @@ impl<'a> NodeRequest<'a> {
         let chunks = self.context.calls.read_files(replica.map(|replica| replica.node), call);
         chunks.map_err(io::Error::other).boxed()
     }
+}
+
+fn isolates_users(node: &Node) -> bool {
+    node.label(ISOLATION_LABEL).is_some()
 }

@@ -148,7 +148,7 @@ fn other_folder(
         return runtime.trial_folder(query).map(Some);
     }
     if let Some(step_folder) = &call.step_folder {
-        return steps.for_download(step_folder, runtime).map(Some);
+        return steps.for_download(step_folder, call.step_folder_owner, runtime).map(Some);
     }
     let Some(path) = path.as_mut() else { return Ok(None) };
 

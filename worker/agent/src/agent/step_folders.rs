@@ -156,12 +156,13 @@ impl StepFolders {
         for path in paths {
             let Ok((namespace, folder)) = parse(namespace, path) else { continue };
             let copy = self.find_copy(&namespace, folder);
-            let downloaded = match &copy {
-                Some(copy) => open_step(copy),
-                None => self.open_original(&namespace, folder),
+            let original = self.open_original(&namespace, folder);
+            let owner = match &copy {
+                Some(copy) => fs::symlink_metadata(copy).ok(),
+                None => original.as_ref().ok().and_then(|it| fs::metadata(it.path()).ok()),
             };
-            let owner = downloaded.and_then(|it| fs::metadata(it.path())).ok().map(|it| it.uid());
-            let original = match self.open_original(&namespace, folder).and_then(describe) {
+            let owner = owner.map(|metadata| metadata.uid());
+            let original = match original.and_then(describe) {
                 Ok(original) => Some(original),
                 // Only network storage denies root access. The step may have it.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
@@ -242,9 +243,13 @@ impl StepFolders {
     }
 
     /// Returns the copy of a folder, or else the original, for a download. Blocks.
+    ///
+    /// `checked_owner` is the account that the coordinator lets the caller use. Any job of the
+    /// namespace may have put another folder at this path since.
     pub(super) fn for_download(
         &self,
         name: &wire::StepFolder,
+        checked_owner: Option<u32>,
         runtime: &dyn Runtime,
     ) -> io::Result<WorkingFolder> {
         let (namespace, folder) = parse(&name.namespace, &name.path)?;
@@ -265,6 +270,10 @@ impl StepFolders {
         let owner = fs::metadata(directory.path())?;
         let mut account = match owner.uid() {
             0 => Account::anonymous(),
+            uid if self.isolates_users && checked_owner.is_some_and(|checked| checked != uid) => {
+                let message = format!("{} has changed its owner", folder.path);
+                return Err(io::Error::new(ErrorKind::PermissionDenied, message));
+            }
             uid => Account::numeric("muster-artifacts".into(), uid, "/nonexistent".into()),
         };
         account.groups.extend(Some(owner.gid()).filter(|gid| *gid != 0));
