@@ -150,7 +150,7 @@ fn edit_list(object: &mut Value, field: &str, edit: impl FnOnce(&mut Vec<Value>)
 }
 
 fn for_each_template(value: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
-    if value.pointer("/spec/containers").is_some() {
+    if is_template(value) {
         return visit(value);
     }
     let children: Vec<&mut Value> = match value {
@@ -161,6 +161,20 @@ fn for_each_template(value: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
     for child in children {
         for_each_template(child, visit);
     }
+}
+
+/// Returns the values that [`for_each_template`] visits.
+fn templates(value: &Value) -> Vec<&Value> {
+    match value {
+        _ if is_template(value) => vec![value],
+        Value::Object(fields) => fields.values().flat_map(templates).collect(),
+        Value::Array(items) => items.iter().flat_map(templates).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn is_template(value: &Value) -> bool {
+    value.pointer("/spec/containers").is_some()
 }
 
 /// Makes the paths in the run's directory relative, so that they name the recorded files.

@@ -513,6 +513,11 @@ impl Listing {
         warnings
     }
 
+    /// Whether a node still has files in a folder that a rank has removed on another.
+    pub fn has_remains(&self) -> bool {
+        !self.remains.is_empty()
+    }
+
     /// Names the files that are left out, although the program may not have meant to delete them.
     pub fn remains_warning(&self) -> Option<String> {
         let first = self.remains.first()?;

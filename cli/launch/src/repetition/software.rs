@@ -9,7 +9,7 @@ use muster_model::{ObjectMeta, matches_any_pattern};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{edit_list, for_each_template};
+use super::{edit_list, templates};
 use crate::options::Program;
 use crate::program::is_python;
 
@@ -40,27 +40,19 @@ struct Container {
 pub fn own_environment(record: &RunRecord) -> Option<PathBuf> {
     let own = PathBuf::from(annotation(record, VIRTUAL_ENVIRONMENT)?);
     let directory = Path::new(JobOptions::of(&record.manifest).submit_dir.unwrap_or_default());
-    let mut names_other_python = false;
-    for_each_template(&mut record.manifest.clone(), &mut |template| {
-        if let Ok(Template { spec }) = Template::deserialize(&*template)
-            && let Some(Container { command }) = spec.containers.first()
-            && let Some(program) = command.first()
-        {
-            names_other_python |= is_python(command)
-                && program.contains('/')
-                && !directory.join(program).starts_with(&own);
-        }
+    let names_other_python = templates(&record.manifest).into_iter().any(|template| {
+        let Ok(Template { spec }) = Template::deserialize(template) else { return false };
+        let Some(Container { command }) = spec.containers.first() else { return false };
+        let is_outside =
+            |path: &String| path.contains('/') && !directory.join(path).starts_with(&own);
+        is_python(command) && command.first().is_some_and(is_outside)
     });
     (!names_other_python).then_some(own)
 }
 
 fn annotation(record: &RunRecord, key: &str) -> Option<String> {
-    let mut found = None;
-    for_each_template(&mut record.manifest.clone(), &mut |template| {
-        let value = template.annotation(key);
-        found = found.take().or(value.map(str::to_owned));
-    });
-    found
+    let mut templates = templates(&record.manifest).into_iter();
+    templates.find_map(|template| template.annotation(key)).map(str::to_owned)
 }
 
 /// What changes in the environment of the run's manifest.

@@ -84,10 +84,10 @@ pub(super) async fn download_outputs(
     };
     let Some(mut listing) = outputs.list(job).await else { return Ok(in_place) };
 
-    let coverage = match (listing.require_all_nodes(), listing.remains_warning()) {
-        (Err(_), _) => Coverage::SomeNodes,
-        (Ok(()), Some(_)) => Coverage::WithoutRemains,
-        (Ok(()), None) => Coverage::Complete,
+    let coverage = match listing.require_all_nodes() {
+        Err(_) => Coverage::SomeNodes,
+        Ok(()) if listing.has_remains() => Coverage::WithoutRemains,
+        Ok(()) => Coverage::Complete,
     };
     if tmp == TmpOfShared::Optional && !outputs.nodes.has_copies {
         for gap in listing.gaps.extract_if(.., |gap| matches!(gap, Gap::Node { .. })) {
