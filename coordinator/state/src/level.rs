@@ -258,6 +258,8 @@ pub enum Feature {
     SignInTimes,
     /// A table for the outputs of steps. Without it, they are stored as metrics.
     StepOutputs,
+    /// The training time of a generation up to its highest step.
+    StepTimes,
     /// Rendezvous stores that admit only the ranks of their gang.
     StoreKeys,
     /// Jobs that succeed only when the replicas of all their roles have.
@@ -354,6 +356,7 @@ impl Feature {
             | Self::ClaimMerges
             | Self::MetricSteps
             | Self::RunNumbers
+            | Self::StepTimes
             | Self::NameReuse => Level::V0_6,
         }
     }
@@ -454,6 +457,7 @@ impl fmt::Display for Feature {
             Self::SharedGpus => "shared GPUs",
             Self::SignInTimes => "a lifetime for the provider's groups",
             Self::StepOutputs => "outputs of steps",
+            Self::StepTimes => "the times of steps",
             Self::StoreKeys => "a key for its rendezvous store",
             Self::SuccessOfAllRanks => "jobs that need all their ranks to succeed",
             Self::Tensorboards => "Tensorboards",

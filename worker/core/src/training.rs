@@ -60,6 +60,8 @@ pub struct Trainers {
     report: TrainingReport,
     /// When the step in the report was last updated.
     updated_at: Millis,
+    /// Whether a process has made a step since then.
+    has_unreported_step: bool,
     /// When the first step was reported.
     first_step: Option<Millis>,
     /// The training time up to the last commit, which a restarted process resumes with.
@@ -435,7 +437,14 @@ impl Trainers {
             self.report.values.clone_from(&self.values);
             self.report.curves.clone_from(&self.curves);
             self.updated_at = now;
+            self.has_unreported_step = false;
         }
+    }
+
+    /// Returns when the last step is reported, also if no other follows it.
+    fn report_deadline(&self) -> Option<Millis> {
+        (self.replica == Rank(0) && self.has_unreported_step)
+            .then(|| add(self.updated_at, REPORT_INTERVAL))
     }
 
     /// The processes that are connected.
@@ -508,7 +517,12 @@ impl Trainers {
             });
             [self.waits_until(process), background, self.stalls_at(process)].into_iter().flatten()
         });
-        let others = [self.hangs_at(), self.pause_deadline(), self.selection_deadline()];
+        let others = [
+            self.hangs_at(),
+            self.pause_deadline(),
+            self.selection_deadline(),
+            self.report_deadline(),
+        ];
         waits.chain(others.into_iter().flatten()).filter(|at| *at > now).min()
     }
 }

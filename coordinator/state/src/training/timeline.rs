@@ -15,6 +15,8 @@ use crate::messages;
 
 /// Limit for the stored generations. Older ones still count towards the goodput.
 const MAX_SPANS: usize = 32;
+/// How long a generation may make steps before rank 0 reports them.
+const STEP_REPORT_INTERVAL: Millis = Millis(10_000);
 
 /// The history of a job's generations.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -43,6 +45,9 @@ pub struct Span {
     pub began: Timestamp,
     /// When it reported its first step.
     pub first_step: Option<Timestamp>,
+    /// Its training time up to its highest step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stepped: Option<Millis>,
     /// The step that it resumed from.
     pub resumed: Option<TrainingStep>,
     /// The last step that is known.
@@ -107,25 +112,35 @@ impl Span {
     pub fn until(&self, now: Timestamp) -> Timestamp {
         self.end.as_ref().map_or(now, |end| end.at)
     }
+
+    /// Returns the time since its first step, without pauses.
+    fn trained(&self, now: Timestamp) -> Option<Millis> {
+        Some(self.until(now).since(self.first_step?.plus(self.paused)))
+    }
 }
 
 impl Timeline {
     /// The goodput so far. Steps since the latest checkpoint count until they are lost.
     pub fn goodput(&self, now: Timestamp) -> Goodput {
         let held: u64 = self.spans.iter().map(|span| span.until(now).since(span.began).0).sum();
-        let counts = |span: &Span| {
-            span.first_step.is_some()
-                && span.end.as_ref().is_none_or(|end| end.reason == Ending::Succeeded)
+        let productive = match self.spans.last().filter(|span| span.first_step.is_some()) {
+            // A step that has not ended may never do so.
+            Some(Span { end: None, stepped: Some(stepped), .. }) => {
+                let limit = Millis(self.inherited.0 + stepped.0 + STEP_REPORT_INTERVAL.0);
+                self.trained(now).min(limit.max(self.saved))
+            }
+            Some(Span { end: None | Some(End { reason: Ending::Succeeded, .. }), .. }) => {
+                self.trained(now)
+            }
+            _ => self.saved,
         };
-        let productive =
-            if self.spans.last().is_some_and(counts) { self.trained(now) } else { self.saved };
         Goodput { productive, held: Millis(self.earlier.0 + held) }
     }
 
     /// Returns the training time contained in the last generation's in-memory state.
     fn trained(&self, now: Timestamp) -> Millis {
-        let own = |span: &Span| Some(span.until(now).since(span.first_step?.plus(span.paused)));
-        Millis(self.inherited.0 + self.spans.last().and_then(own).unwrap_or_default().0)
+        let own = self.spans.last().and_then(|span| span.trained(now));
+        Millis(self.inherited.0 + own.unwrap_or_default().0)
     }
 }
 
@@ -170,6 +185,7 @@ pub(super) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
 
     change(draft, id.job, |draft, timeline, span| {
         span.first_step = span.first_step.or(report.step.map(|_| draft.now));
+        let has_stepped = report.step > span.step;
         span.step = span.step.max(report.step);
         if id.rank == Rank(0) {
             span.paused = report.paused;
@@ -177,6 +193,9 @@ pub(super) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
             if draft.supports(Feature::Curves) && draft.curves(id.job).is_none() {
                 timeline.curves.continue_with(&report.curves);
             }
+        }
+        if has_stepped && draft.supports(Feature::StepTimes) {
+            span.stepped = span.trained(draft.now);
         }
 
         // Ignore errors from before the latest checkpoint, because the program has survived them.

@@ -103,6 +103,26 @@ fn steps_since_the_latest_checkpoint_count_until_they_are_lost() {
 }
 
 #[test]
+fn the_time_of_a_step_counts_only_once_the_step_has_ended() {
+    let (mut world, job) = running("0.6.0", 1);
+    let productive = |world: &World| {
+        world.state.tables().timelines.get(&job).expect("it steps").goodput(world.now).productive
+    };
+    save(&mut world, job, 0..1, 1);
+    world.advance(Millis::from_secs(300));
+    assert_eq!(productive(&world), Millis::from_secs(10));
+    save(&mut world, job, 0..1, 2);
+    assert_eq!(productive(&world), Millis::from_secs(300));
+
+    // A slow checkpoint of that step takes nothing away.
+    world.advance(Millis::from_secs(60));
+    let paused = Millis::from_secs(60);
+    let report = TrainingReport { step: Some(TrainingStep(2)), paused, ..Default::default() };
+    report_from(&mut world, job, 0..1, &Reported::Training(Box::new(report)));
+    assert_eq!(productive(&world), Millis::from_secs(300));
+}
+
+#[test]
 fn a_gang_that_commits_between_its_failures_restarts_without_delay() {
     let (mut world, job) = running("0.2.0", 1);
     for step in 1..40 {

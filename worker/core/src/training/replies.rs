@@ -1,10 +1,10 @@
 //! Decides when a waiting process may continue, and with which reply.
 
 use muster_model::{
-    Ack, CheckpointId, Gathering, Millis, ProcessRank, Rank, Restore, TrainingStep, seeded_bug,
+    Ack, CheckpointId, Gathering, Millis, ProcessRank, Restore, TrainingStep, seeded_bug,
 };
 
-use super::{Process, REPORT_INTERVAL, Reply, Round, State, Trainers, add};
+use super::{Process, Reply, Round, State, Trainers, add};
 
 /// A coordinator that has not processed an acknowledgement within this time counts as unreachable.
 /// Longer than an election.
@@ -21,6 +21,9 @@ impl Trainers {
         let ranks: Vec<ProcessRank> = self.connected_ranks().collect();
         let replies =
             ranks.into_iter().filter_map(|rank| Some((rank, self.reply(rank, now)?))).collect();
+        if self.report_deadline().is_some_and(|at| at <= now) {
+            self.update_report(now);
+        }
         if !self.hangs(now) {
             self.report.stacks.clear();
         }
@@ -171,8 +174,8 @@ impl Trainers {
         }
 
         process.step = Some(step);
-        let is_due = self.replica == Rank(0) && add(self.updated_at, REPORT_INTERVAL) <= now;
-        if is_due || self.report.step.is_none() {
+        self.has_unreported_step = true;
+        if self.report.step.is_none() {
             self.update_report(now);
         }
 

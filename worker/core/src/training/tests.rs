@@ -53,6 +53,22 @@ fn a_replica_acknowledges_for_all_its_processes_and_goes_on_without_a_coordinato
 }
 
 #[test]
+fn the_last_step_before_a_hang_is_reported_after_the_interval() {
+    let mut trainers = two_processes();
+    for step in [1, 2] {
+        let call = Call::Step { step: TrainingStep(step), values: BTreeMap::new() };
+        trainers.call(ProcessRank(0), call, NOW);
+        trainers.replies(NOW);
+    }
+    assert_eq!(trainers.report.step, Some(TrainingStep(1)));
+    assert_eq!(trainers.deadline(NOW), Some(REPORT_INTERVAL));
+
+    trainers.replies(REPORT_INTERVAL);
+    assert_eq!(trainers.report.step, Some(TrainingStep(2)));
+    assert_eq!(trainers.report_deadline(), None);
+}
+
+#[test]
 fn a_process_that_never_saves_fails_the_checkpoint() {
     let mut trainers = two_processes();
     save(&mut trainers, 0);
