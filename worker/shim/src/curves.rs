@@ -24,6 +24,7 @@ use muster_model::curves::{Axis, CurveReport, MAX_SUMMARIZED_CURVES, Point, poin
 use muster_model::{Metric, Timestamp};
 
 use bar::Bar;
+pub(crate) use bar::is_progress_bar;
 use diagnostics::Diagnostics;
 use points::{Layout, PointWriter, Record};
 use printed::Notation;
@@ -146,6 +147,12 @@ impl Recorder {
     /// Returns a value that changes whenever the curve of this name does.
     pub(crate) fn version(&self, name: &str) -> Option<(u16, u64)> {
         self.find(name).map(Track::version)
+    }
+
+    /// Whether a curve has the program's own numbers, and not those of its printed text.
+    pub(crate) fn is_exact(&self, name: &str) -> bool {
+        self.find(name)
+            .is_some_and(|it| it.source != Source::Output || it.notation == Notation::Logged)
     }
 
     /// Returns a curve as a metric of a trial.

@@ -7,12 +7,12 @@ mod last_lines;
 mod text;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::curves::Axis;
-use muster_model::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Timestamp};
+use muster_model::{Metric, MetricsFormat, MetricsSource, MetricsSpec, Sample, Timestamp};
 
-use crate::curves::Recorder;
+use crate::curves::{Recorder, is_progress_bar};
 pub(crate) use assignment::split_number;
 pub(crate) use events::{EventFile, Scalar};
 use last_lines::LastLines;
@@ -21,6 +21,8 @@ pub(crate) use text::{InvalidFilter, without_colours};
 
 /// How much of a line is kept to explain a missing result.
 const MAX_TELLING_BYTES: usize = 200;
+/// The largest relative error of the three digits that tqdm shows.
+const BAR_ROUNDING: f64 = 0.005;
 
 /// Where a value was found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,14 +50,36 @@ impl Reporter {
     }
 }
 
+/// A curve as a metric.
+#[derive(Debug)]
+struct Followed {
+    version: (u16, u64),
+    /// See [`Recorder::is_exact`].
+    is_exact: bool,
+    metric: Metric,
+}
+
+impl Followed {
+    /// Whether the curve has the exact form of a value in a progress bar. It may instead be logged
+    /// only now and then, or be another quantity. The bar may lag behind it by one value.
+    fn has_exact_form_of(&self, shown: &Sample) -> bool {
+        let Ok(shown) = shown.value.parse::<f64>() else { return false };
+        let recent = self.metric.curve.iter().rev().take(2);
+        let mut values = recent.filter_map(|sample| sample.value.parse::<f64>().ok());
+        self.is_exact && values.any(|value| (value - shown).abs() <= shown.abs() * BAR_ROUNDING)
+    }
+}
+
 /// The metrics collected so far.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     /// The wanted names, in the order of the specification.
     names: Vec<String>,
     by_name: BTreeMap<String, (Reporter, Metric)>,
-    /// The curves with wanted names, and their versions, if [`Self::follow`] is called.
-    followed: BTreeMap<String, ((u16, u64), Metric)>,
+    /// The names whose last value is from a progress bar, which rounds it.
+    rounded: BTreeSet<String>,
+    /// The curves with wanted names, if [`Self::follow`] is called.
+    followed: BTreeMap<String, Followed>,
     filters: Filters,
     /// The end of the output of a pipeline step, which is kept instead of being parsed for metrics.
     last_lines: Option<LastLines>,
@@ -81,6 +105,7 @@ impl Metrics {
         Ok(Self {
             names: spec.names.clone(),
             by_name: BTreeMap::new(),
+            rounded: BTreeSet::new(),
             followed: BTreeMap::new(),
             filters,
             last_lines,
@@ -102,32 +127,36 @@ impl Metrics {
         }
     }
 
-    fn record(&mut self, reporter: Reporter, name: &str, at: Timestamp, value: &str) {
+    /// Returns whether the value is now the metric's last.
+    fn record(&mut self, reporter: Reporter, name: &str, at: Timestamp, value: &str) -> bool {
         if !self.names.iter().any(|wanted| wanted == name) {
-            return;
+            return false;
         }
         match self.by_name.get_mut(name) {
-            Some((known, _)) if *known > reporter => return,
+            Some((known, _)) if *known > reporter => return false,
             Some((known, metric)) if *known == reporter => metric.push(at, value.to_owned()),
             _ => {
                 let metric = Metric::new(name.to_owned(), at, value.to_owned());
                 self.by_name.insert(name.to_owned(), (reporter, metric));
             }
         }
+        self.rounded.remove(name);
         self.changed = true;
+        true
     }
 
-    /// Lets the job's curves stand in for metrics that are not found otherwise. They are copied
-    /// only if a report `is_due`.
+    /// Lets the job's curves stand in for metrics that are not found otherwise, or only rounded.
+    /// They are copied only if a report `is_due`.
     pub(crate) fn follow(&mut self, curves: &Recorder, is_due: bool) {
         for name in &self.names {
             let Some(version) = curves.version(name) else { continue };
-            if self.followed.get(name).is_some_and(|(known, _)| *known == version) {
+            if self.followed.get(name).is_some_and(|known| known.version == version) {
                 continue;
             }
             self.changed = true;
             if is_due && let Some(metric) = curves.metric(name) {
-                self.followed.insert(name.clone(), (version, metric));
+                let is_exact = curves.is_exact(name);
+                self.followed.insert(name.clone(), Followed { version, is_exact, metric });
             }
         }
     }
@@ -160,7 +189,10 @@ impl Metrics {
         }
         let at = text::time_of(line).unwrap_or(at);
         for found in self.filters.find(line, &self.names) {
-            self.record(Reporter::new(found.origin, local_rank), &found.name, at, &found.value);
+            let reporter = Reporter::new(found.origin, local_rank);
+            if self.record(reporter, &found.name, at, &found.value) && is_progress_bar(line) {
+                self.rounded.insert(found.name.to_string());
+            }
         }
     }
 
@@ -244,8 +276,14 @@ impl Metrics {
     /// Returns all metrics in the order of the specification.
     pub(crate) fn all(&self) -> Vec<Metric> {
         let metric = |(index, name): (usize, &String)| {
-            let curve = self.followed.get(name).map(|(_, curve)| curve);
+            let followed = self.followed.get(name);
+            let curve = followed.map(|followed| &followed.metric);
+            let is_replaced = |metric: &Metric| {
+                self.rounded.contains(name)
+                    && followed.is_some_and(|curve| curve.has_exact_form_of(&metric.latest))
+            };
             let found = self.by_name.get(name).map(|(_, metric)| metric);
+            let found = found.filter(|metric| !is_replaced(metric));
             let metric = found.or(curve)?;
             // Only the objective is compared between trials. A single value without a step may be
             // a final result, which the first point of a running trial's curve need not beat.

@@ -38,6 +38,11 @@ impl Drawing {
     }
 }
 
+/// Whether a line of output is a drawing of a bar.
+pub(crate) fn is_progress_bar(line: &[u8]) -> bool {
+    Drawing::of(&String::from_utf8_lossy(line)).is_some()
+}
+
 const TQDM: Drawing = Drawing { count: 0, total: None, is_of_keras: false };
 
 /// A value in a bar.

@@ -48,6 +48,23 @@ fn a_curve_stands_in_for_a_metric_that_is_not_assigned() {
 }
 
 #[test]
+fn a_logged_value_counts_in_place_of_its_rounded_form_in_a_progress_bar() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut recorder = Recorder::new(&folder.path().join("log"), 1 << 20);
+    let mut metrics = metrics(&["val_acc"], &[]);
+    recorder.record_logged("val_acc", Some(4), NOW, 0.9976);
+    let bar = "Epoch 1: 100%|##########| 4/4 [00:00<00:00, 90it/s, v_num=0, val_acc=0.998]";
+    let of_other_step = &*bar.replace("0.998", "0.750");
+    for (line, expected) in [(bar, "0.9976"), (of_other_step, "0.750"), ("val_acc=0.998", "0.998")]
+    {
+        recorder.line(NOW, line.as_bytes());
+        metrics.line(NOW, line.as_bytes());
+        metrics.follow(&recorder, true);
+        assert_eq!(metrics.all()[0].latest.value, expected, "{line}");
+    }
+}
+
+#[test]
 fn a_final_result_is_not_compared_with_the_curve_that_stood_in_for_it() {
     let folder = tempfile::tempdir().unwrap();
     let mut recorder = Recorder::new(&folder.path().join("log"), 1 << 20);
