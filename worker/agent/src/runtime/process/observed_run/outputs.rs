@@ -1,6 +1,7 @@
 //! Lists the files that a run in place has written.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use muster_folders::outputs::{modification_time, status_time};
 use muster_model::Generation;
 use muster_model::observation::{MAX_LISTED, Output, Writer, source_extensions};
+use muster_outputs::Class;
 use muster_outputs::in_place::{FILE_CLOCK_LAG_NS, Journal, Lifetime, Modified, summarize};
 use muster_shim::record;
 use serde::{Deserialize, Serialize};
@@ -155,7 +157,9 @@ pub(super) fn replaced_warning(shared: &Shared, run: &Run, ledger: &Ledger) -> O
 fn modified_files(shared: &Shared, run: &Run, journal: &Journal) -> io::Result<BTreeSet<PathBuf>> {
     let opened = journal.written_paths().filter_map(|path| path.strip_prefix(&run.folder).ok());
     let mut paths: BTreeSet<PathBuf> = opened.map(Path::to_owned).collect();
-    paths.retain(|path| is_plain(path) && !run.folder.join(path).starts_with(shared.data.path()));
+    paths.retain(|path| {
+        is_output(&run.folder, path) && !run.folder.join(path).starts_with(shared.data.path())
+    });
     // Other programs write all the time in a home directory or a public one.
     if muster_folders::is_project(&run.folder) {
         paths.extend(search(
@@ -168,9 +172,19 @@ fn modified_files(shared: &Shared, run: &Run, journal: &Journal) -> io::Result<B
     Ok(paths)
 }
 
-/// Whether a relative path is visible, and stays in its folder.
-fn is_plain(path: &Path) -> bool {
-    path.iter().all(|name| !name.as_encoded_bytes().starts_with(b"."))
+/// Whether a relative path that a run has opened for writing is one of its outputs. The hidden
+/// entries at the top of a folder belong to tools, such as `.git` and `.venv`. Deeper ones count,
+/// unless they are caches or Muster's own.
+fn is_output(folder: &Path, path: &Path) -> bool {
+    let is_hidden = |name: &OsStr| name.as_encoded_bytes().starts_with(b".");
+    if path.iter().next().is_some_and(is_hidden) || path.iter().any(|name| name == "..") {
+        return false;
+    }
+    let mut directories = path.ancestors().skip(1).filter(|it| it.iter().any(is_hidden));
+    directories.all(|directory| {
+        let has_entry = |name: &str| folder.join(directory).join(name).exists();
+        Class::of_directory(directory.file_name().unwrap_or_default(), has_entry) == Class::Ordinary
+    })
 }
 
 /// Returns the relative paths of the files that were modified at a time or later.
@@ -199,4 +213,25 @@ pub(super) fn names_of<'o>(outputs: impl IntoIterator<Item = &'o Output>) -> Opt
     let shown = |it: &&Output| if it.path.is_empty() { ".".into() } else { (&it.path).into() };
     let paths: Vec<PathBuf> = outputs.iter().map(shown).collect();
     (!paths.is_empty()).then(|| some_names(&paths))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hidden_folders_among_the_outputs_count_unless_they_are_caches_or_internal() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir_all(folder.path().join("out/.cache/hub")).unwrap();
+        fs::write(folder.path().join("out/.cache/hub/CACHEDIR.TAG"), "").unwrap();
+        for (path, expected) in [
+            ("out/.hydra/config.yaml", true),
+            ("out/.cache/hub/download/model.lock", false),
+            ("out/.staging-step-00000001-g1/weights", false),
+            (".git/index", false),
+            ("out/../../other", false),
+        ] {
+            assert_eq!(is_output(folder.path(), Path::new(path)), expected, "{path}");
+        }
+    }
 }
