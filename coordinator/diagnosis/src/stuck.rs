@@ -145,7 +145,7 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
         None if is_any_waiting => {
             "All ranks wait in collectives: check the network, and the order of the calls."
         }
-        _ => "Check what that line waits for, such as a lock, a file or a server.",
+        _ => "Check what that line waits for, such as another rank, a lock, a file or a server.",
     };
     let finding = Finding {
         kind: FindingKind::Stalled,

@@ -42,6 +42,8 @@ fn the_settings_in_files_are_listed_compared_and_fetched() {
     assert_eq!(row(&compared, "params.yaml:epochs"), Some(&json!(["3", "4"])));
     assert_eq!(row(&compared, "params.yaml:opt.lr"), None);
 
+    let refused = self::muster(&project, "cp code://fit old");
+    assert!(refused.code == 3 && refused.stderr.contains("code://NAME@NUMBER"), "{refused:?}");
     muster("cp code://fit@1 old");
     let recorded = fs::read_to_string(project.folder.join("old/params.yaml")).unwrap();
     assert!(recorded.contains("lr: 0.1"), "{recorded}");

@@ -208,7 +208,8 @@ async fn copy_one(
             let path = exact_path(argument, &source.path);
             let to = local_destination(path, &source.job, target)?;
             destination = to.display().to_string();
-            download(global, &source, path, &to).await?
+            let copied = download(global, &source, path, &to).await;
+            copied.map_err(|failure| code::advise_on_number(&from, failure))?
         }
         (Source::Claim { name, path }, _) => {
             let path = exact_path(argument, path);

@@ -290,7 +290,9 @@ impl<'a> Table<'a> {
 
     fn metrics(&self, run: &RunSummary) -> String {
         let mut metrics: Vec<_> = run.metrics.iter().collect();
-        metrics.sort_by_key(|(name, _)| *name != self.sorted);
+        // Programs also print settings as `name=number`, and the row has room for only a few.
+        metrics
+            .sort_by_key(|(name, _)| (*name != self.sorted, !name.to_lowercase().contains("loss")));
         let limit = if self.is_wide { usize::MAX } else { MAX_METRICS };
         let mut words = Vec::new();
         for (name, value) in metrics.iter().take(limit) {

@@ -6,8 +6,8 @@ use std::{fs, io};
 use muster_client::{Client, api};
 use muster_folders::outputs::StagingDirectory;
 use muster_folders::{EntryKind, List, may_be_redacted};
-use muster_model::RunNumber;
 use muster_model::run_record::RunRecord;
+use muster_model::{ErrorCode, RunNumber};
 use muster_web::runs::CODE_SCHEME;
 
 use super::progress::Counter;
@@ -25,6 +25,19 @@ pub(super) fn parse(text: &str) -> Option<(&str, &str)> {
     let address = text.strip_prefix(CODE_SCHEME)?;
     let (run, path) = address.split_once('/').unwrap_or((address, ""));
     RunNumber::split(run).1.map(|_| (run, path.trim_end_matches('/')))
+}
+
+/// Adds the form of an address to the failure of a source that [`parse`] took for a notebook's.
+pub(super) fn advise_on_number(source: &str, failure: Failure) -> Failure {
+    if !source.starts_with(CODE_SCHEME) || failure.code() != Some(ErrorCode::NOT_FOUND) {
+        return failure;
+    }
+    failure.map(|message| {
+        format!(
+            "{message}; the code of a run is {CODE_SCHEME}NAME@NUMBER, and `muster get runs` \
+             lists the numbers"
+        )
+    })
 }
 
 pub(super) async fn download(
