@@ -108,7 +108,7 @@ class Selection:
         )
 
     def root(self, *, has_upload: bool) -> Path:
-        """Returns the training's folder: the one with its checkpoints, or else the first claimed."""
+        """Returns the training's folder: the one with its checkpoints, or else one for all."""
         own = self._requested / self.folder_name
         if self._recorded is None or Folders(own).has_checkpoints():
             return own

@@ -88,7 +88,16 @@ fn environment_failure(error: impl std::fmt::Display) -> Failure {
 
 pub(super) fn run(global: &Global, command: EnvCommand) -> Result<ExitCode, Failure> {
     let data = local_data_dir(global)?;
-    let store = EnvironmentStore::open(&environments_root(&data)).map_err(environment_failure)?;
+    let root = environments_root(&data);
+    let of_agent = data.join("environments");
+    if of_agent != root && of_agent.is_dir() && std::env::var_os("MUSTER_ENVIRONMENTS").is_none() {
+        print_message(format!(
+            "warning: an agent that root has started keeps its environments in {}; set \
+             MUSTER_ENVIRONMENTS to that folder to manage them",
+            of_agent.display()
+        ));
+    }
+    let store = EnvironmentStore::open(&root).map_err(environment_failure)?;
     let images_root = images_folder(store.root());
     match command {
         EnvCommand::Images(output) => images::list(&images_root, output.output)?,

@@ -9,6 +9,7 @@ use muster_controllers::run_record::code_of;
 use muster_folders::outputs::START_LINK;
 use muster_folders::{EntryKind, List, Store, file_without_secrets, has_secret_name};
 use muster_model::run_record::Code;
+use muster_outputs::Class;
 use muster_state::{Job, State};
 use serde::{Deserialize, Serialize};
 use similar::TextDiff;
@@ -128,14 +129,20 @@ fn drop_unrecorded(
 ) {
     let left_out = &facts.left_out;
     paths.retain(|path| {
-        file_at(list, path).is_some()
-            || !left_out.paths.iter().any(|it| top.join(path).starts_with(it))
+        let is_left_out = left_out.paths.iter().any(|it| top.join(path).starts_with(it));
+        file_at(list, path).is_some() || !(is_left_out || is_added_by_muster(path))
     });
 
     if left_out.more > 0 && paths.iter().any(|path| list.get(path).is_none()) {
         let name = &facts.run.name;
         notes.push(format!("files that {name} seems to lack may only be missing from its record"));
     }
+}
+
+/// Whether a path is in a directory that only a sent folder has, such as that of its packages.
+fn is_added_by_muster(path: &Path) -> bool {
+    let top = path.iter().next().unwrap_or_default();
+    Class::of_directory(top, |_| false) == Class::Internal
 }
 
 /// Of the mode, only the right to run a file counts, because the rest follows the user's umask.
@@ -255,6 +262,12 @@ fn without_secrets(path: &Path, before: &str, after: &str) -> Option<[String; 2]
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_packages_in_a_sent_folder_are_not_the_users_code() {
+        assert!(is_added_by_muster(Path::new(".muster-packages/site-packages/tool.py")));
+        assert!(!is_added_by_muster(Path::new(".musterignore")));
+    }
 
     #[test]
     fn secrets_differ_only_if_both_versions_have_them() {
