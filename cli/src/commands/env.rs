@@ -90,9 +90,10 @@ pub(super) fn run(global: &Global, command: EnvCommand) -> Result<ExitCode, Fail
     let data = local_data_dir(global)?;
     let root = environments_root(&data);
     let of_agent = data.join("environments");
-    if of_agent != root && of_agent.is_dir() && std::env::var_os("MUSTER_ENVIRONMENTS").is_none() {
+    let is_default = std::env::var_os("MUSTER_ENVIRONMENTS").is_none_or(|root| root.is_empty());
+    if is_default && of_agent != root && of_agent.is_dir() {
         print_message(format!(
-            "warning: an agent that root has started keeps its environments in {}; set \
+            "warning: the agent of this data directory keeps its environments in {}; set \
              MUSTER_ENVIRONMENTS to that folder to manage them",
             of_agent.display()
         ));

@@ -21,8 +21,9 @@ pub(crate) use text::{InvalidFilter, without_colours};
 
 /// How much of a line is kept to explain a missing result.
 const MAX_TELLING_BYTES: usize = 200;
-/// The largest relative error of the three digits that tqdm shows.
-const BAR_ROUNDING: f64 = 0.005;
+/// The error of the three digits that tqdm shows, for a number from 1 to 10. It is a little more
+/// than half a unit, because event files have single precision.
+const BAR_ROUNDING: f64 = 0.005_01;
 
 /// Where a value was found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,9 +65,10 @@ impl Followed {
     /// only now and then, or be another quantity. The bar may lag behind it by one value.
     fn has_exact_form_of(&self, shown: &Sample) -> bool {
         let Ok(shown) = shown.value.parse::<f64>() else { return false };
+        let tolerance = BAR_ROUNDING * 10_f64.powf(shown.abs().log10().floor());
         let recent = self.metric.curve.iter().rev().take(2);
         let mut values = recent.filter_map(|sample| sample.value.parse::<f64>().ok());
-        self.is_exact && values.any(|value| (value - shown).abs() <= shown.abs() * BAR_ROUNDING)
+        self.is_exact && values.any(|value| (value - shown).abs() <= tolerance)
     }
 }
 

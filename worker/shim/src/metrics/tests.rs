@@ -54,8 +54,8 @@ fn a_logged_value_counts_in_place_of_its_rounded_form_in_a_progress_bar() {
     let mut metrics = metrics(&["val_acc"], &[]);
     recorder.record_logged("val_acc", Some(4), NOW, 0.9976);
     let bar = "Epoch 1: 100%|##########| 4/4 [00:00<00:00, 90it/s, v_num=0, val_acc=0.998]";
-    let of_other_step = &*bar.replace("0.998", "0.750");
-    for (line, expected) in [(bar, "0.9976"), (of_other_step, "0.750"), ("val_acc=0.998", "0.998")]
+    let of_other_step = &*bar.replace("0.998", "0.996");
+    for (line, expected) in [(bar, "0.9976"), (of_other_step, "0.996"), ("val_acc=0.998", "0.998")]
     {
         recorder.line(NOW, line.as_bytes());
         metrics.line(NOW, line.as_bytes());

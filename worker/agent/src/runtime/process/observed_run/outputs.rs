@@ -183,7 +183,7 @@ fn is_output(folder: &Path, path: &Path) -> bool {
     let mut directories = path.ancestors().skip(1).filter(|it| it.iter().any(is_hidden));
     directories.all(|directory| {
         let has_entry = |name: &str| folder.join(directory).join(name).exists();
-        Class::of_directory(directory.file_name().unwrap_or_default(), has_entry) == Class::Ordinary
+        Class::of_directory(directory.file_name().unwrap_or_default(), has_entry) < Class::Internal
     })
 }
 
@@ -226,6 +226,7 @@ mod tests {
         fs::write(folder.path().join("out/.cache/hub/CACHEDIR.TAG"), "").unwrap();
         for (path, expected) in [
             ("out/.hydra/config.yaml", true),
+            ("out/.run/step-00000001-g1/weights", true),
             ("out/.cache/hub/download/model.lock", false),
             ("out/.staging-step-00000001-g1/weights", false),
             (".git/index", false),
