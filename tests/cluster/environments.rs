@@ -226,3 +226,19 @@ fn the_tested_uv_replaces_another_unless_the_mirror_lacks_it() {
         assert_eq!(built["builder"], format!("uv {expected}"));
     }
 }
+
+#[test]
+fn the_separate_store_of_an_agent_is_named_until_it_is_selected() {
+    let [home, data] = [(); 2].map(|()| TempDir::new().unwrap());
+    let store = data.path().join("environments");
+    fs::create_dir(&store).unwrap();
+    let list = |selected: &Path| {
+        let mut command = muster();
+        command.args(["env", "list"]).env("MUSTER_ENVIRONMENTS", selected);
+        command.env("MUSTER_DATA_DIR", data.path()).env("XDG_DATA_HOME", home.path());
+        Outcome::of(command.output().unwrap()).ok().stderr
+    };
+
+    assert!(list(Path::new("")).contains(&format!("environments in {}", store.display())));
+    assert!(!list(&store).contains("warning"));
+}

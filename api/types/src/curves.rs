@@ -24,6 +24,11 @@ const MAX_POINTS_PER_JOB: usize = 1024;
 /// Limit for the generations whose nodes are remembered. Earlier steps have only their summary.
 const MAX_RECORDINGS: usize = 32;
 
+/// Whether a name looks like that of a loss. This only decides what is shown first.
+pub fn is_named_loss(name: &str) -> bool {
+    name.to_ascii_lowercase().contains("loss")
+}
+
 /// What the horizontal position of a point counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Axis {

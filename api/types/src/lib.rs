@@ -190,8 +190,8 @@ pub use template::{
 pub use time::{Millis, Timestamp};
 pub use topology::{GpuLinks, Nic, PciPlace, Topology, Transport};
 pub use training::{
-    Arrival, Closed, Fault, Gathering, JobDeadline, Offer, Restore, SaveRequest, TrainingOrder,
-    TrainingReport, TrainingSettings,
+    Arrival, Closed, Fault, Gathering, JobDeadline, Offer, Restore, STEP_REPORT_INTERVAL,
+    SaveRequest, TrainingOrder, TrainingReport, TrainingSettings,
 };
 pub use unreadable::UnreadableManifest;
 pub use usage::{RecentUsage, UsageRate};

@@ -17,6 +17,10 @@ use crate::stack::Stack;
 use crate::survival::{Recovery, Survival};
 use crate::time::{Millis, Timestamp};
 
+/// How often rank 0 reports its step. The rate is limited because reports are written to the
+/// replicated log.
+pub const STEP_REPORT_INTERVAL: Millis = Millis(10_000);
+
 /// The checkpoint and fault-tolerance settings of a program.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -10,13 +10,19 @@ pub const AGENT_DIRECTORY: &str = "agent";
 /// The directory of the environments. All data directories of a user share it, because environments
 /// are large.
 pub fn environments_root(data: &Path) -> PathBuf {
-    if let Some(root) = std::env::var_os("MUSTER_ENVIRONMENTS").filter(|root| !root.is_empty()) {
-        return root.into();
-    }
+    let private = private_environments_root(data);
     // A store tracks its users by process ids, which mean nothing to another machine.
-    if crate::daemon::host::is_own_directory(data) {
-        return data.join("environments");
+    if configured_environments_root().is_some() || crate::daemon::host::is_own_directory(data) {
+        return private;
     }
-    EnvironmentStore::default_root(&Machine::from_process())
-        .unwrap_or_else(|| data.join("environments"))
+    EnvironmentStore::default_root(&Machine::from_process()).unwrap_or(private)
+}
+
+/// The directory of the environments for an agent that cannot share those of its user.
+pub fn private_environments_root(data: &Path) -> PathBuf {
+    configured_environments_root().unwrap_or_else(|| data.join("environments"))
+}
+
+fn configured_environments_root() -> Option<PathBuf> {
+    std::env::var_os("MUSTER_ENVIRONMENTS").filter(|root| !root.is_empty()).map(PathBuf::from)
 }

@@ -11,7 +11,7 @@ use muster_commands::args::Global;
 use muster_commands::connect::{data_dir, local_data_dir, read_token};
 use muster_commands::daemon::{drain, host};
 use muster_commands::exit::Failure;
-use muster_commands::node_paths::AGENT_DIRECTORY;
+use muster_commands::node_paths::{AGENT_DIRECTORY, private_environments_root};
 use muster_model::ErrorCode;
 use muster_service::{Signals, Supervisor};
 use muster_trust::{JoinToken, UserToken};
@@ -99,10 +99,8 @@ pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
     let mut config = agent_config(&data, &args.node, membership)?;
     config.isolates_users = isolates_users;
     // The default is root's own store, whose environments may use Pythons that only root can run.
-    if (isolates_users || user.is_some())
-        && std::env::var_os("MUSTER_ENVIRONMENTS").is_none_or(|root| root.is_empty())
-    {
-        config.environments.root = data.join("environments");
+    if isolates_users || user.is_some() {
+        config.environments.root = private_environments_root(&data);
     }
 
     if let Some(user) = &user {

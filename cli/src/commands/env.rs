@@ -14,7 +14,7 @@ use muster_commands::args::{Format, Global, Output};
 use muster_commands::connect::local_data_dir;
 use muster_commands::exit::{EXIT_INTERRUPTED, Failure};
 use muster_commands::interrupts::Interrupts;
-use muster_commands::node_paths::environments_root;
+use muster_commands::node_paths::{environments_root, private_environments_root};
 use muster_commands::output::{
     Spinner, TextTable, elapsed, line, print_message, print_rows, print_value,
 };
@@ -89,9 +89,8 @@ fn environment_failure(error: impl std::fmt::Display) -> Failure {
 pub(super) fn run(global: &Global, command: EnvCommand) -> Result<ExitCode, Failure> {
     let data = local_data_dir(global)?;
     let root = environments_root(&data);
-    let of_agent = data.join("environments");
-    let is_default = std::env::var_os("MUSTER_ENVIRONMENTS").is_none_or(|root| root.is_empty());
-    if is_default && of_agent != root && of_agent.is_dir() {
+    let of_agent = private_environments_root(&data);
+    if of_agent != root && of_agent.is_dir() {
         print_message(format!(
             "warning: the agent of this data directory keeps its environments in {}; set \
              MUSTER_ENVIRONMENTS to that folder to manage them",

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use muster_model::pins::PinRequest;
 use muster_model::{
     Ack, Arrival, CheckpointId, Curves, Fault, Generation, Millis, Offer, ProcessRank, Rank,
-    Shards, Stack, Survival, TrainingOrder, TrainingReport, TrainingStep,
+    STEP_REPORT_INTERVAL, Shards, Stack, Survival, TrainingOrder, TrainingReport, TrainingStep,
 };
 
 use background::Background;
@@ -31,9 +31,6 @@ pub use messages::{Call, Hello, JobCommand, Reply, Select};
 use sequence::Sequence;
 
 const PROTOCOL_VERSION: u32 = 1;
-/// How often rank 0 reports its step. The rate is limited because reports are written to the
-/// replicated log.
-const REPORT_INTERVAL: Millis = Millis(10_000);
 /// The length to which text from a program is truncated.
 const MAX_TEXT_CHARS: usize = 400;
 const MAX_PATH_BYTES: usize = 4096;
@@ -444,7 +441,7 @@ impl Trainers {
     /// Returns when the last step is reported, also if no other follows it.
     fn report_deadline(&self) -> Option<Millis> {
         (self.replica == Rank(0) && self.has_unreported_step)
-            .then(|| add(self.updated_at, REPORT_INTERVAL))
+            .then(|| add(self.updated_at, STEP_REPORT_INTERVAL))
     }
 
     /// The processes that are connected.

@@ -20,7 +20,9 @@ use std::time::{Duration, Instant};
 
 use muster_health::NotFiniteLoss;
 pub(crate) use muster_model::curves::Source;
-use muster_model::curves::{Axis, CurveReport, MAX_SUMMARIZED_CURVES, Point, points_per_curve};
+use muster_model::curves::{
+    Axis, CurveReport, MAX_SUMMARIZED_CURVES, Point, is_named_loss, points_per_curve,
+};
 use muster_model::{Metric, Timestamp};
 
 use bar::Bar;
@@ -328,7 +330,7 @@ impl Recorder {
         let mut tracks: Vec<_> = self.tracks.iter().collect();
         tracks.sort_by_cached_key(|(name, track)| {
             let rank = if track.is_line() { name.len() } else { usize::from(u16::MAX - track.id) };
-            let is_loss = name.to_ascii_lowercase().contains("loss");
+            let is_loss = is_named_loss(name);
             let is_loss_line = is_loss && track.is_line();
             let is_informal = track.notation == Notation::Informal;
             let is_reported = track.source == Source::Step;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use muster_client::{Client, api};
 use muster_launch::shell::shell_line;
+use muster_model::curves::is_named_loss;
 use muster_model::run_summary::RunSummary;
 use muster_web::parameters_of_command;
 use muster_web::runs::setting_text;
@@ -291,8 +292,7 @@ impl<'a> Table<'a> {
     fn metrics(&self, run: &RunSummary) -> String {
         let mut metrics: Vec<_> = run.metrics.iter().collect();
         // Programs also print settings as `name=number`, and the row has room for only a few.
-        metrics
-            .sort_by_key(|(name, _)| (*name != self.sorted, !name.to_lowercase().contains("loss")));
+        metrics.sort_by_key(|(name, _)| (*name != self.sorted, !is_named_loss(name)));
         let limit = if self.is_wide { usize::MAX } else { MAX_METRICS };
         let mut words = Vec::new();
         for (name, value) in metrics.iter().take(limit) {

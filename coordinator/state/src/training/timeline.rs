@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_model::{
     Cause, Checkpoint, Curves, Fault, Fence, Generation, JobId, JobPhase, Millis, Rank, ReplicaId,
-    Timestamp, TrainingReport, TrainingStep, supersedes,
+    STEP_REPORT_INTERVAL, Timestamp, TrainingReport, TrainingStep, supersedes,
 };
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +15,6 @@ use crate::messages;
 
 /// Limit for the stored generations. Older ones still count towards the goodput.
 const MAX_SPANS: usize = 32;
-/// How long a generation may make steps before rank 0 reports them.
-const STEP_REPORT_INTERVAL: Millis = Millis(10_000);
 
 /// The history of a job's generations.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -61,9 +61,9 @@ fn the_last_step_before_a_hang_is_reported_after_the_interval() {
         trainers.replies(NOW);
     }
     assert_eq!(trainers.report.step, Some(TrainingStep(1)));
-    assert_eq!(trainers.deadline(NOW), Some(REPORT_INTERVAL));
+    assert_eq!(trainers.deadline(NOW), Some(STEP_REPORT_INTERVAL));
 
-    trainers.replies(REPORT_INTERVAL);
+    trainers.replies(STEP_REPORT_INTERVAL);
     assert_eq!(trainers.report.step, Some(TrainingStep(2)));
     assert_eq!(trainers.report_deadline(), None);
 }
