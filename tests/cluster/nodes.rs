@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use muster_tests::{Instance, Job, Members, Outcome, Role, replica_processes, until};
+use muster_tests::{Instance, Job, Members, Outcome, Role, replica_processes, skip, until};
 use serde_json::{Value, json};
 
 /// A coordinator with an agent, and a second agent that acts as another machine.
@@ -68,6 +68,36 @@ impl TwoNodes {
         });
         job["wait"].as_str().unwrap_or_default().to_owned()
     }
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_manifest_that_has_moved_expires_unless_its_first_node_has_its_files() {
+    if !rustix::process::geteuid().is_root() {
+        return skip!(Machine, "only root gives a replica its own /var/tmp");
+    }
+    let cluster = TwoNodes::up();
+    let instance = &cluster.instance;
+    cluster.nodes(&["cordon", SECOND]).ok();
+    // Jobs are inspected in the order of their creation.
+    for (name, work) in [("export", "echo >/var/tmp/model"), ("quiet", "true")] {
+        let script = format!("[ $MUSTER_GENERATION = 1 ] || exit 0; {work}; echo ready; sleep 600");
+        instance.submit(Job::shell(name, 0, &script)).ok();
+        until("the job has done its work", || {
+            instance.muster(&["logs", name]).stdout.contains("ready").then_some(())
+        });
+    }
+
+    cluster.nodes(&["uncordon", SECOND]).ok();
+    cluster.nodes(&["taint", FIRST, "upkeep:NoExecute"]).ok();
+    for name in ["export", "quiet"] {
+        instance.wait_for_phase(name, "Succeeded");
+        assert_eq!(cluster.nodes_of(name), [SECOND]);
+    }
+
+    instance.muster(&["retention", "1s"]).ok();
+    until("the later job expires", || instance.job("quiet").is_none().then_some(()));
+    assert!(instance.job("export").is_some());
 }
 
 #[test]

@@ -26,6 +26,8 @@ const RETRY_INTERVAL: Millis = Millis(600_000);
 const RECHECK_INTERVAL: Millis = Millis(86_400_000);
 /// How many jobs a preview inspects at once.
 const MAX_INSPECTIONS: usize = 16;
+/// In a larger cluster, a job whose nodes are not recorded waits for the inventories instead.
+const MAX_SEARCHED_NODES: usize = 100;
 
 /// Whether a job has written files into the copies of its folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,20 +37,43 @@ enum Outputs {
     Unknown,
 }
 
+/// What the last inspection of a job has found, and when the next one is due.
+type Postponed = BTreeMap<JobId, (Outputs, Timestamp)>;
+
 /// Inspects expired jobs whenever this member leads, until the coordinator stops.
 pub(crate) async fn expire_jobs_without_outputs(
     driver: Driver,
     agents: Arc<AgentCalls>,
 ) -> Result<Infallible, DriverError> {
+    let mut postponed = Postponed::new();
+    loop {
+        driver.leads().await?;
+        postponed.retain(|_, (outputs, _)| *outputs == Outputs::Present);
+        tokio::select! {
+            never = inspect_expired_jobs(&driver, &agents, &mut postponed) => match never {},
+            ended = driver.deposed() => {
+                if matches!(ended, DriverError::Stopping) {
+                    return Err(ended);
+                }
+            }
+        }
+    }
+}
+
+/// Runs for one leadership. The controllers wait for the inventories anew in each, so under
+/// frequent changes of the leader, only this deletes jobs.
+async fn inspect_expired_jobs(
+    driver: &Driver,
+    agents: &Arc<AgentCalls>,
+    postponed: &mut Postponed,
+) -> Infallible {
     let mut with_copies = JobsWithCopies::default();
-    let mut postponed: BTreeMap<JobId, Timestamp> = BTreeMap::new();
     loop {
         tokio::time::sleep(SCAN_INTERVAL).await;
-        driver.leads().await?;
         let state = Arc::clone(&driver.states().borrow());
         let now = Clock.now();
         with_copies.start(now);
-        postponed.retain(|_, until| *until > now);
+        postponed.retain(|_, (_, until)| *until > now);
 
         for job in with_copies.expired(&state, now) {
             if postponed.contains_key(&job) {
@@ -56,15 +81,15 @@ pub(crate) async fn expire_jobs_without_outputs(
             }
             // An archived job stays unpacked for as long as the copy of the state exists.
             let state = State::clone(&state);
-            match outputs(&state, &agents, job).await {
-                Outputs::Absent => expire(&driver, &state, job).await,
+            match outputs(&state, agents, job).await {
+                Outputs::Absent => expire(driver, &state, job).await,
                 Outputs::Present => {
                     info!(%job, "an expired job is kept, because only its nodes have its files");
-                    postponed.insert(job, now.plus(RECHECK_INTERVAL));
+                    postponed.insert(job, (Outputs::Present, now.plus(RECHECK_INTERVAL)));
                 }
                 Outputs::Unknown => {
                     debug!(%job, "an expired job is kept, because its nodes may have files");
-                    postponed.insert(job, now.plus(RETRY_INTERVAL));
+                    postponed.insert(job, (Outputs::Unknown, now.plus(RETRY_INTERVAL)));
                 }
             }
         }
@@ -110,14 +135,24 @@ async fn expire(driver: &Driver, inspected: &State, job: JobId) {
 async fn outputs(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Outputs {
     let is_recorded = state.holders_of_outputs(job).is_some_and(|holders| holders.is_complete)
         || has_run_once_in_place(state, job);
-    let Ok(nodes) = agents.nodes_with_outputs(state, job, None) else { return Outputs::Unknown };
+    // Files that an inventory has seen may be on a removed node, or between two nodes.
+    let asks_all_nodes = !is_recorded
+        && state.job(job).is_some_and(|job| !state.has_files_on_nodes(job))
+        && state.tables().nodes.len() <= MAX_SEARCHED_NODES;
+    let nodes = if asks_all_nodes {
+        agents.all_nodes_for_outputs(state, job)
+    } else {
+        agents.nodes_with_outputs(state, job, None)
+    };
+    let Ok(nodes) = nodes else { return Outputs::Unknown };
     let Ok(listing) = tokio::time::timeout(ANSWER_TIMEOUT, nodes.list()).await else {
         return Outputs::Unknown;
     };
 
+    let has_all_answers = listing.gaps.is_empty() && listing.superseded.is_empty();
     if listing.files().next().is_some() {
         Outputs::Present
-    } else if is_recorded && listing.gaps.is_empty() && listing.superseded.is_empty() {
+    } else if (is_recorded || asks_all_nodes) && has_all_answers {
         Outputs::Absent
     } else {
         Outputs::Unknown

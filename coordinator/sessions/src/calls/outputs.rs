@@ -41,13 +41,12 @@ impl AgentCalls {
     ) -> Result<JobNodes, NoListing> {
         let job = state.job(id).ok_or(NoListing::NoJob)?;
         let mut holders = state.holders_of_outputs(id).ok_or(NoListing::NoJob)?;
-        let has_copies = job.has_private_workspace();
 
         if let Some(rank) = rank {
             let replica = state.replica(ReplicaId { job: id, rank }).ok_or(NoListing::NoReplica)?;
             let node = state.node_with_files(job, replica.node);
             holders.nodes = vec![OutputHolder { node, rank, generation: replica.fence.generation }];
-        } else if has_copies && !holders.is_complete {
+        } else if job.has_private_workspace() && !holders.is_complete {
             for node in self.hub.connected() {
                 let is_known = holders.nodes.iter().any(|holder| holder.node == node);
                 if !is_known && state.node(node).is_some_and(|node| node.lists_outputs()) {
@@ -63,13 +62,43 @@ impl AgentCalls {
             }
         }
 
+        self.job_nodes(state, job, holders.nodes, rank.is_none() && copies_precede_start(job))
+    }
+
+    /// Returns all nodes of the cluster, for a job that may have left files on any of them. Their
+    /// listing has a gap for each that does not answer.
+    ///
+    /// # Errors
+    /// If the job does not exist, or a node cannot list files.
+    pub fn all_nodes_for_outputs(
+        self: &Arc<Self>,
+        state: &State,
+        id: JobId,
+    ) -> Result<JobNodes, NoListing> {
+        let job = state.job(id).ok_or(NoListing::NoJob)?;
+        let known = state.holders_of_outputs(id).ok_or(NoListing::NoJob)?.nodes;
+        let holders = state.tables().nodes.iter().map(|(node, _)| {
+            let holder = known.iter().copied().find(|holder| holder.node == *node);
+            let holder = holder.unwrap_or(OutputHolder::unknown(*node));
+            OutputHolder { generation: holder.generation.max(Generation(1)), ..holder }
+        });
+        self.job_nodes(state, job, holders.collect(), false)
+    }
+
+    fn job_nodes(
+        self: &Arc<Self>,
+        state: &State,
+        job: &Job,
+        holders: Vec<OutputHolder>,
+        must_have_copy: bool,
+    ) -> Result<JobNodes, NoListing> {
         let mut found = JobNodes {
             nodes: Vec::new(),
-            has_copies,
+            has_copies: job.has_private_workspace(),
             removed_nodes: 0,
             max_entries: MAX_LISTED_ENTRIES,
         };
-        for holder in holders.nodes {
+        for holder in holders {
             let Some(node) = state.node(holder.node) else {
                 found.removed_nodes += u32::from(holder.generation > Generation(0));
                 continue;
@@ -82,7 +111,7 @@ impl AgentCalls {
                 name: node.name.to_string(),
                 replica: job.gang.rank_name(holder.rank),
                 generation: holder.generation.0,
-                must_have_copy: rank.is_none() && copies_precede_start(job),
+                must_have_copy,
             };
             let agent = Agent::new(self, state, job, holder);
             found.nodes.push(Node { record, holder: Arc::new(agent) });
