@@ -186,6 +186,20 @@ fn a_model_beyond_the_limit_is_named_by_the_next_run_and_then_refused() {
 }
 
 #[test]
+fn the_data_directory_of_a_daemon_is_not_searched_for_outputs() {
+    let project = Project::new("train.sh", "echo 1 > model; echo 2 > other/log");
+    muster(&project, "--data-dir other up -d --listen 127.0.0.1:0 --http-listen 127.0.0.1:0").ok();
+    muster(&project, "--data-dir other down").ok();
+
+    muster(&project, "run --no-install --name train -- sh train.sh").ok();
+    project.write("model", "later");
+    project.write("other/log", "later");
+    assert_eq!(fetch(&project, "train:model").as_deref(), Some("1\n"));
+    // A file that is no output has no copy, and is delivered as it is now.
+    assert_eq!(fetch(&project, "train:other/log").as_deref(), Some("later"));
+}
+
+#[test]
 fn the_files_that_a_manifest_destroys_are_given_back() {
     let project = Project::new("train.py", "mine");
     fs::create_dir(project.folder.join("data")).unwrap();

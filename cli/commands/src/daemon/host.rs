@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use muster_disk::{Durability, write_reserved};
 use muster_model::ErrorCode;
+use muster_outputs::DATA_MARKER;
 use muster_shim::is_shared_file_system;
 use muster_shim::record::SHIMS_LOCK;
 use serde::{Deserialize, Serialize};
@@ -47,7 +48,8 @@ fn own_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// Records that this machine has locked a directory. A full disk must not stop its daemon.
+/// Records that this machine has locked a directory, and marks it so that no run takes its files
+/// for outputs. A full disk must not stop its daemon.
 pub fn record(data: &Path) {
     let write = || {
         let host = serde_json::to_vec(&Host::own(data)?)?;
@@ -55,6 +57,11 @@ pub fn record(data: &Path) {
     };
     if let Err(error) = write() {
         warn!(%error, "this machine cannot be recorded as the user of the data directory");
+    }
+
+    let marker = data.join(DATA_MARKER);
+    if let Err(error) = File::options().create(true).append(true).mode(0o600).open(&marker) {
+        warn!(%error, path = %marker.display(), "the data directory cannot be marked");
     }
 }
 

@@ -10,8 +10,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use muster_folders::outputs::{modification_time, status_time};
 use muster_model::Generation;
 use muster_model::observation::{MAX_LISTED, Output, Writer, source_extensions};
-use muster_outputs::Class;
 use muster_outputs::in_place::{FILE_CLOCK_LAG_NS, Journal, Lifetime, Modified, summarize};
+use muster_outputs::{CACHE_MARKERS, Class, DATA_MARKER};
 use muster_shim::record;
 use serde::{Deserialize, Serialize};
 
@@ -160,21 +160,20 @@ fn modified_files(shared: &Shared, run: &Run, journal: &Journal) -> io::Result<B
     paths.retain(|path| {
         is_output(&run.folder, path) && !run.folder.join(path).starts_with(shared.data.path())
     });
-    // Other programs write all the time in a home directory or a public one.
-    if muster_folders::is_project(&run.folder) {
-        paths.extend(search(
-            shared,
-            &run.folder,
-            run.started_ns - FILE_CLOCK_LAG_NS,
-            MAX_SEARCHED,
-        )?);
+    // Other programs write all the time in a home directory, a public one or that of a daemon.
+    if muster_folders::is_project(&run.folder) && !run.folder.join(DATA_MARKER).exists() {
+        // An agent's directory also has the copies of other runs.
+        let markers = [&CACHE_MARKERS[..], &[DATA_MARKER]].concat();
+        let since_ns = run.started_ns - FILE_CLOCK_LAG_NS;
+        paths.extend(search_unmarked(shared, &run.folder, since_ns, MAX_SEARCHED, &markers)?);
     }
     Ok(paths)
 }
 
 /// Whether a relative path that a run has opened for writing is one of its outputs. The hidden
 /// entries at the top of a folder belong to tools, such as `.git` and `.venv`. Deeper ones count,
-/// unless they are caches or Muster's own.
+/// unless they are caches or Muster's own. A search skips them all, because it cannot tell whether
+/// the run or a tool has written them.
 fn is_output(folder: &Path, path: &Path) -> bool {
     let is_hidden = |name: &OsStr| name.as_encoded_bytes().starts_with(b".");
     if path.iter().next().is_some_and(is_hidden) || path.iter().any(|name| name == "..") {
@@ -194,9 +193,19 @@ pub(super) fn search(
     since_ns: i64,
     max_entries: usize,
 ) -> io::Result<Vec<PathBuf>> {
+    search_unmarked(shared, folder, since_ns, max_entries, &CACHE_MARKERS)
+}
+
+fn search_unmarked(
+    shared: &Shared,
+    folder: &Path,
+    since_ns: i64,
+    max_entries: usize,
+    markers: &[&str],
+) -> io::Result<Vec<PathBuf>> {
     let since = UNIX_EPOCH + Duration::from_nanos(since_ns.unsigned_abs());
     let excluded = shared.data.path();
-    let search = Search { folder, since, sent: None, excluded, max_entries };
+    let search = Search { folder, since, sent: None, excluded, markers, max_entries };
     let found = search.run().map_err(io::Error::other)?;
     Ok(found.files.into_iter().map(|file| file.path).collect())
 }

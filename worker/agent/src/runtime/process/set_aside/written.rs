@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use muster_folders::List;
-use muster_outputs::{CACHE_MARKERS, Class};
+use muster_outputs::Class;
 use rustix::fs::{Access, AtFlags, CWD};
 use rustix::io::Errno;
 
@@ -30,6 +30,8 @@ pub(crate) struct Search<'a> {
     pub(crate) sent: Option<&'a List>,
     /// A directory that is not searched.
     pub(crate) excluded: &'a Path,
+    /// The entries that mark a directory below the folder as one that is not searched.
+    pub(crate) markers: &'a [&'a str],
     pub(crate) max_entries: usize,
 }
 
@@ -83,7 +85,7 @@ impl Search<'_> {
         Ok(found)
     }
 
-    /// Returns the entries of a directory, or none if it is a data set, an environment or a cache.
+    /// Returns the entries of a directory, or none if it is a data set or has a marker.
     fn entries(&self, directory: &Path) -> io::Result<Vec<DirEntry>> {
         let absolute = self.folder.join(directory);
         let is_top = directory.as_os_str().is_empty();
@@ -92,7 +94,7 @@ impl Search<'_> {
         let mut entries = Vec::new();
         for entry in fs::read_dir(&absolute)? {
             let entry = entry?;
-            let is_marker = CACHE_MARKERS.iter().any(|marker| entry.file_name() == *marker);
+            let is_marker = self.markers.iter().any(|marker| entry.file_name() == *marker);
             let is_data_set = !has_new_entries && entries.len() == DATA_SET_ENTRIES;
             if !is_top && (is_marker || is_data_set) {
                 return Ok(Vec::new());
