@@ -97,7 +97,7 @@ impl Endpoint {
         serde_json::from_slice(&fs::read(Self::path(data)).ok()?).ok()
     }
 
-    /// Like [`Endpoint::find_running`], but only if the daemon also responds. A stopping daemon
+    /// Like `Endpoint::find_running`, but only if the daemon also responds. A stopping daemon
     /// still holds the lock for a moment.
     pub fn find_responding(data: &Path) -> Option<Self> {
         Self::find_running(data).filter(Self::responds)

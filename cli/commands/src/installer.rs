@@ -1,5 +1,5 @@
-//! The part of `muster nodes add` that runs on a new node. It reads a [`Request`] from standard
-//! input and prints a [`Report`].
+//! The part of `muster nodes add` that runs on a new node. It reads a `Request` from standard
+//! input and prints a `Report`.
 //!
 //! The node joins before anything is installed, and a failed start undoes the changes. The
 //! installer does not depend on its connection, so it finishes even if the owner's command ends.

@@ -134,7 +134,7 @@ impl CardFaults {
 }
 
 /// Returns why the machine has no usable GPU, or `None` if it has one. A machine without cards has
-/// no faults. Unlike [`gpu::detect`], this logs nothing.
+/// no faults. Unlike `gpu::detect`, this logs nothing.
 ///
 /// # Errors
 /// When the driver does not work.

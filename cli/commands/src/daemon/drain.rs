@@ -14,7 +14,7 @@ use super::{has_agent, host};
 /// Names the process that handles the signal.
 const PROCESS_FILE: &str = "agent-process.json";
 
-/// Records this process as the agent of a directory. The future ends once [`request`] has been
+/// Records this process as the agent of a directory. The future ends once `request` has been
 /// called and `drained`, which is first polled then, has ended.
 pub fn serve<D: Future>(data: &Path, drained: D) -> io::Result<impl Future<Output = ()> + use<D>> {
     let mut requests = signal(SignalKind::user_defined1())?;

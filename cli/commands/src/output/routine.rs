@@ -58,7 +58,7 @@ pub(crate) fn print(text: &str) {
     print_if_new(text, text);
 }
 
-/// Like [`print`], for a line of which only `essence` has to be the same.
+/// Like [`print()`], for a line of which only `essence` has to be the same.
 pub(crate) fn print_if_new(essence: &str, text: &str) {
     let is_known = routine().as_mut().is_some_and(|routine| {
         routine.now.insert(digest(essence));
