@@ -6,10 +6,10 @@ use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::pipelines::{RESULTS, RUNS};
 use muster_kinds::retention::Retention;
 use muster_kinds::timestamp;
-use muster_model::data::DataKind;
-use muster_model::{JobId, Millis, ObjectKey, Timestamp, Uid};
+use muster_model::{Generation, JobId, Millis, NodeId, ObjectKey, Timestamp, Uid};
 use muster_state::{
-    Body, DataKey, Expire, Feature, Object, Owned, Place, State, TimerKey, TimerKind,
+    Body, DataKey, Expire, Feature, Job, NodePhase, Object, Owned, Place, State, TimerKey,
+    TimerKind,
 };
 use serde::Deserialize;
 
@@ -19,8 +19,9 @@ const RECENT_JOBS: usize = 1000;
 const MAX_BATCH: usize = 100;
 /// The least time between two passes, unless the first has left work. A pass scans all jobs.
 pub(crate) const PASS_INTERVAL: Millis = Millis(5_000);
-/// For this long after a job's end, what it has left in `/tmp` or `/var/tmp` may be missing from
-/// the inventories, which are taken every minute. Its nodes are then asked before it is deleted.
+/// For this long after a job's end or its node's return, what it has left in `/tmp` or `/var/tmp`
+/// may be missing from the inventories, which are taken every minute. Its nodes are then asked
+/// before it is deleted.
 const INVENTORY_DELAY: Millis = Millis(300_000);
 
 /// The result of a pass.
@@ -44,6 +45,8 @@ pub(crate) fn may_have_work(state: &State) -> bool {
 #[derive(Debug, Default)]
 pub struct JobsWithCopies {
     jobs: BTreeSet<JobId>,
+    /// The unreachable node for which an expired job has last had to wait.
+    awaited_nodes: BTreeMap<JobId, NodeId>,
     /// Until when the inventories may lack what a job has left just before Muster stopped.
     unseen_until: Option<Timestamp>,
 }
@@ -54,11 +57,6 @@ impl JobsWithCopies {
         self.unseen_until.get_or_insert(now.plus(INVENTORY_DELAY));
     }
 
-    /// Returns when the inventories have the files of a job that expires at `expiry`.
-    fn seen_at(&self, expiry: Timestamp, policy: Retention) -> Timestamp {
-        prolonged(expiry, policy, INVENTORY_DELAY).max(self.unseen_until.unwrap_or(expiry))
-    }
-
     /// Returns the jobs that have expired, unless their nodes have files that they wrote. Only the
     /// nodes can tell.
     pub fn expired(&mut self, state: &State, now: Timestamp) -> Vec<JobId> {
@@ -67,13 +65,14 @@ impl JobsWithCopies {
     }
 
     fn expired_by(&mut self, state: &State, policy: Retention, now: Timestamp) -> Vec<JobId> {
+        let is_new_leader = self.unseen_until.is_some_and(|until| now < until);
         let mut jobs = Vec::new();
         let policy = Retention { jobs: policy.jobs, ..Retention::default() };
         for (target, expiry) in expiries(state, policy) {
             if let Owned::Job(job) = target
                 && expiry <= now
                 && !is_exempt(state, &target)
-                && (now < self.seen_at(expiry, policy) || self.contains(state, job))
+                && (is_new_leader || self.cleared_at(state, job).is_none_or(|at| now < at))
             {
                 jobs.push(job);
             }
@@ -81,29 +80,67 @@ impl JobsWithCopies {
         jobs
     }
 
-    fn contains(&mut self, state: &State, id: JobId) -> bool {
-        if self.jobs.contains(&id) {
-            return true;
+    /// Returns from when the inventories show that a job has no files on its nodes, or `None` if it
+    /// has some, or if a node that may have some is unreachable.
+    fn cleared_at(&mut self, state: &State, id: JobId) -> Option<Timestamp> {
+        let awaited = self.awaited_nodes.get(&id).copied();
+        let is_awaited =
+            awaited.and_then(|id| state.node(id)).is_some_and(|it| !it.phase.is_ready());
+        if is_awaited || self.jobs.contains(&id) {
+            return None;
         }
         // An archived job stays unpacked for as long as the copy of the state exists.
         let state = state.clone();
-        let Some(job) = state.job(id) else { return false };
-        let outputs = DataKey {
-            kind: DataKind::Outputs,
-            namespace: job.key.namespace.to_string(),
-            name: job.uid.0.clone(),
-            place: Place::Shared,
-        };
-        let has_copies = job.has_private_workspace() || state.copies_of(&outputs).next().is_some();
-        if has_copies {
+        let job = state.job(id)?;
+        let outputs = DataKey::outputs(job, Place::Shared);
+        if job.has_private_workspace() || state.copies_of(&outputs).next().is_some() {
             self.jobs.insert(id);
+            return None;
         }
-        has_copies
+
+        let after_end = state.status(id)?.completed?.plus(INVENTORY_DELAY);
+        let mut cleared = after_end.max(self.unseen_until.unwrap_or(after_end));
+        for node in possible_holders(&state, job, after_end)?.into_iter().chain(awaited) {
+            match state.node(node).map(|node| node.phase) {
+                Some(NodePhase::Ready { since }) => {
+                    cleared = cleared.max(since.plus(INVENTORY_DELAY));
+                }
+                Some(NodePhase::Unreachable { .. }) => {
+                    self.awaited_nodes.insert(id, node);
+                    return None;
+                }
+                None => {}
+            }
+        }
+        Some(cleared)
     }
 
     fn forget_deleted(&mut self, state: &State) {
-        self.jobs.retain(|id| state.is_archived(*id) || state.tables().jobs.get(id).is_some());
+        let exists = |id: &JobId| state.is_archived(*id) || state.tables().jobs.get(id).is_some();
+        self.jobs.retain(exists);
+        self.awaited_nodes.retain(|id, _| exists(id));
     }
+}
+
+/// Returns the nodes that may have files of a job. The earlier nodes of a restarted manifest are
+/// not recorded, so any node counts that may have been lost between the job's creation and `until`.
+fn possible_holders(state: &State, job: &Job, until: Timestamp) -> Option<Vec<NodeId>> {
+    let holders = state.holders_of_outputs(job.id)?;
+    let mut nodes: Vec<NodeId> = holders.nodes.iter().map(|holder| holder.node).collect();
+    let has_restarted =
+        state.replicas_of(job.id).any(|(_, it)| it.fence.generation > Generation(1));
+    if has_restarted && !holders.is_complete {
+        for (id, node) in state.tables().nodes.iter() {
+            let may_have_been_lost = match node.phase {
+                NodePhase::Unreachable { since } => (job.created..until).contains(&since),
+                NodePhase::Ready { .. } => node.created < until,
+            };
+            if may_have_been_lost {
+                nodes.push(*id);
+            }
+        }
+    }
+    Some(nodes)
 }
 
 fn policy(state: &State) -> Retention {
@@ -171,12 +208,8 @@ fn unconditional_expiries(
             && !is_exempt(state, &target)
         {
             let with_outputs = policy.outputs.map(|period| prolonged(expiry, policy, period));
-            expiry = if with_copies.contains(state, job) {
-                with_outputs?
-            } else {
-                let seen = with_copies.seen_at(expiry, policy);
-                with_outputs.map_or(seen, |latest| latest.min(seen))
-            };
+            let cleared = with_copies.cleared_at(state, job);
+            expiry = with_outputs.into_iter().chain(cleared).min()?;
         }
         Some((target, expiry))
     })

@@ -1,7 +1,7 @@
 //! Deletes expired jobs that ran in copies of their folders, once their nodes have confirmed that
 //! they wrote nothing there. The controllers leave such jobs alone, because the copies are deleted
-//! with the job, and may hold the only copy of a model. The same goes for jobs that have just
-//! ended, whose temporary files no inventory has seen yet.
+//! with the job, and may hold the only copy of a model. The same goes for jobs whose temporary
+//! files no inventory has seen yet, because they have just ended or their node has been away.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

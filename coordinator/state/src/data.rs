@@ -121,7 +121,7 @@ impl DataKey {
         Self { kind: DataKind::Claim, namespace: namespace.into(), name: name.into(), place }
     }
 
-    pub(crate) fn outputs(job: &Job, place: Place) -> Self {
+    pub fn outputs(job: &Job, place: Place) -> Self {
         let namespace = job.key.namespace.to_string();
         Self { kind: DataKind::Outputs, namespace, name: job.uid.0.clone(), place }
     }

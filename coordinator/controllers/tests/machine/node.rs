@@ -6,7 +6,8 @@ use muster_model::{
     Resources,
 };
 use muster_state::{
-    Accepted, Body, Job, Order, RegisterNode, ReplicaReport, ReportReplicas, Reported,
+    Accepted, Body, Job, NodeUnreachable, Order, RegisterNode, ReplicaReport, ReportReplicas,
+    Reported,
 };
 
 use crate::member::Member;
@@ -20,7 +21,7 @@ pub(crate) struct Played {
     pub(crate) exit_code: Option<u8>,
 }
 
-/// The only node of a cluster.
+/// A node that takes every waiting gang.
 pub(crate) struct Node {
     id: NodeId,
     /// The names of the jobs whose programs have exited by themselves, in order.
@@ -31,17 +32,21 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn register(member: &mut Member) -> Self {
+        Self::register_as(member, "n")
+    }
+
+    pub(crate) fn register_as(member: &mut Member, name: &str) -> Self {
         let register = RegisterNode {
             labels: [
                 (muster_model::annotations::SERVICES, "true"),
-                ("kubernetes.io/hostname", "n"),
+                ("kubernetes.io/hostname", name),
             ]
             .map(|(key, value)| (key.into(), value.into()))
             .into(),
             version: "0.2.0".into(),
             agent: "a".into(),
             ..RegisterNode::new(
-                NodeName::new("n").expect("a name"),
+                NodeName::new(name).expect("a name"),
                 "10.0.0.1".into(),
                 Resources::new().with("cpu", 1_000_000),
             )
@@ -49,6 +54,11 @@ impl Node {
         let registered = member.command(Body::RegisterNode(register)).into_result();
         let Ok(Accepted::Registered(id)) = registered else { panic!("{registered:?}") };
         Self { id, ran: Vec::new(), curve: None }
+    }
+
+    pub(crate) fn lose(&self, member: &mut Member) {
+        let lost = Body::NodeUnreachable(NodeUnreachable { node: self.id });
+        member.command(lost).into_result().expect("the node exists");
     }
 
     /// Places the waiting gangs and advances each replica by one phase. Returns whether there was

@@ -4,12 +4,12 @@ use muster_controllers::{Answer, JobsWithCopies, Manager, Runs};
 use muster_kinds::pipelines::{RESULTS, RUNS};
 use muster_kinds::retention::Retention;
 use muster_model::annotations::FOLDER;
-use muster_model::{JobName, Millis, Uid};
-use muster_state::{Apply, Body, CreateJob, Job};
+use muster_model::{JobName, JobPhase, Millis, Uid};
+use muster_state::{Apply, Body, CordonNode, CreateJob, EvictGang, Job};
 use serde_json::json;
 
 use crate::member::{Member, key};
-use crate::node::Node;
+use crate::node::{Node, Played};
 use crate::runs::{echo, two_steps};
 
 const DAY: u64 = 86_400_000;
@@ -125,6 +125,67 @@ fn only_its_nodes_let_a_job_expire_that_no_inventory_has_seen_yet() {
 
     wait_days(&mut member, 1);
     assert!(member.state.job(job).is_none());
+}
+
+#[test]
+fn a_job_waits_for_an_inventory_of_its_unreachable_node() {
+    let (mut member, mut node, template) = with_finished_run();
+    submit(&mut member, &template, "unseen", None);
+    node.finish(&mut member, echo);
+    let job = member.state.job_by_uid(&Uid("unseen".into())).unwrap();
+    node.lose(&mut member);
+
+    member.apply(&Retention::key(), &json!({"jobs": "1h"}));
+    wait_days(&mut member, 10);
+    assert!(member.state.job(job).is_some());
+
+    Node::register(&mut member);
+    member.clock_offset += 60_000;
+    member.settle();
+    assert!(member.state.job(job).is_some(), "the node may not have sent an inventory yet");
+
+    wait_days(&mut member, 1);
+    assert!(member.state.job(job).is_none());
+}
+
+#[test]
+fn only_a_restarted_manifest_waits_for_a_lost_node_that_is_not_its_last() {
+    let (mut member, mut first, template) = with_finished_run();
+    let exists = |member: &Member, name: &str| member.state.job_by_uid(&Uid(name.into())).is_some();
+    submit(&mut member, &template, "restarted", None);
+    let job = member.state.job_by_uid(&Uid("restarted".into())).unwrap();
+    while member.state.status(job).unwrap().phase != JobPhase::Running {
+        assert!(first.advance(&mut member, |_| Played::default()));
+    }
+    let cordon = CordonNode { name: "n".into(), cordon: true };
+    member.command(Body::CordonNode(cordon)).into_result().unwrap();
+    let evict = EvictGang { job, node: "n".into(), grace: None, force: true };
+    member.command(Body::EvictGang(evict)).into_result().unwrap();
+    first.advance(&mut member, echo);
+    submit(&mut member, &template, "later", None);
+    first.lose(&mut member);
+    let mut second = Node::register_as(&mut member, "second");
+    wait_days(&mut member, 1);
+    second.finish(&mut member, echo);
+    assert_eq!(second.ran, ["restarted", "later"]);
+
+    member.apply(&Retention::key(), &json!({"jobs": "1h"}));
+    wait_days(&mut member, 10);
+    assert!(exists(&member, "restarted"));
+    assert!(!exists(&member, "later"));
+
+    // A new leader has not seen the job wait.
+    member.manager = Manager::new(Vec::new());
+    member.apply(&Retention::key(), &json!({}));
+    wait_days(&mut member, 1);
+    Node::register(&mut member);
+    member.apply(&Retention::key(), &json!({"jobs": "1h"}));
+    member.clock_offset += 60_000;
+    member.settle();
+    assert!(exists(&member, "restarted"), "the node may not have sent an inventory yet");
+
+    wait_days(&mut member, 1);
+    assert!(!exists(&member, "restarted"));
 }
 
 #[test]
