@@ -177,6 +177,7 @@ fn only_a_restarted_manifest_waits_for_a_lost_node_that_is_not_its_last() {
     // A new leader has not seen the job wait.
     member.manager = Manager::new(Vec::new());
     member.apply(&Retention::key(), &json!({}));
+    member.settle();
     wait_days(&mut member, 1);
     Node::register(&mut member);
     member.apply(&Retention::key(), &json!({"jobs": "1h"}));
