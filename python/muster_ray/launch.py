@@ -24,6 +24,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from http import HTTPStatus
 from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from pathlib import Path
@@ -32,6 +33,8 @@ from unittest import mock
 
 # The first version with token authentication. Earlier ones ignore RAY_AUTH_MODE.
 OLDEST_RAY = (2, 52)
+# Earlier versions attach a driver to any Ray node that has the address of its machine.
+OLDEST_RAY_PREFERRING_HEAD = (2, 54)
 NEWEST_TESTED_RAY = "2.61"
 POLL_SECONDS = 0.05
 STATUS_POLL_SECONDS = 0.5
@@ -59,6 +62,10 @@ BOOLEAN_OPTIONS = ("include-dashboard", "include-log-monitor", "log-color")
 ESSENTIAL_PROCESSES = ("gcs_server", "raylet")
 
 Address = tuple[str, int]
+
+
+class JobApiError(Exception):
+    """Ray's job API has failed, through no fault of the driver."""
 
 
 @dataclass(frozen=True)
@@ -120,6 +127,10 @@ def is_listening(address: Address) -> bool:
     return True
 
 
+def minor_version(version: str) -> tuple[int, ...]:
+    return tuple(int(number) for number in version.split(".")[:2])
+
+
 def check_installation(settings: Settings) -> None:
     try:
         version = importlib.metadata.version("ray")
@@ -128,7 +139,7 @@ def check_installation(settings: Settings) -> None:
             f"{sys.executable} has no Ray; install ray[default] there, or add it with --packages "
             "or the annotation muster.dev/packages"
         )
-    if tuple(int(number) for number in version.split(".")[:2]) < OLDEST_RAY:
+    if minor_version(version) < OLDEST_RAY:
         refuse(
             f"Ray {version} has no token authentication, so anybody could run code in this job; "
             "use Ray {}.{} or later".format(*OLDEST_RAY)
@@ -348,6 +359,21 @@ def check_driver_fits(submission: dict[str, Any], members: list[Any]) -> None:
     refuse(f"no Ray node has the resources of the entrypoint, {needed}; ask for less")
 
 
+def warn_of_unreachable_neighbors(settings: Settings, members: list[Any]) -> None:
+    """Isolated replicas each have their own /tmp, which holds the sockets of their Ray nodes."""
+    version = importlib.metadata.version("ray")
+    if minor_version(version) < OLDEST_RAY_PREFERRING_HEAD and any(
+        member.node_manager_address == settings.node_address
+        and not os.path.exists(member.raylet_socket_name)
+        for member in members
+    ):
+        say(
+            f"warning: Ray {version} may attach the driver to a worker on the head's machine, "
+            "whose sockets it cannot reach, so that ray.init() fails; give the head a machine of "
+            "its own, or use Ray {}.{} or later".format(*OLDEST_RAY_PREFERRING_HEAD)
+        )
+
+
 def run_node(settings: Settings, folder: Path, launcher: Connection) -> None:
     """Starts Ray, and ends when Ray does. The head sends the addresses of all nodes."""
     os.setsid()
@@ -364,6 +390,7 @@ def run_node(settings: Settings, folder: Path, launcher: Connection) -> None:
     if settings.head:
         members = wait_for_workers(node, settings.head["size"])
         check_driver_fits(settings.head["driver"]["submission"], members)
+        warn_of_unreachable_neighbors(settings, members)
         dashboard = f"; its dashboard is at http://{node.webui_url}" if node.webui_url else ""
         say(f"Ray is ready on {len(members)} of {settings.head['size']} nodes{dashboard}")
         launcher.send([(peer.node_manager_address, peer.node_manager_port) for peer in members])
@@ -373,34 +400,83 @@ def run_node(settings: Settings, folder: Path, launcher: Connection) -> None:
         time.sleep(POLL_SECONDS)
 
 
-def submit_driver(entrypoint: str, submission: dict[str, Any]) -> int:
-    """Runs the driver through Ray's job API, prints its output, and returns its exit status."""
-    from ray.job_submission import JobStatus, JobSubmissionClient
+def submit_job(entrypoint: str, submission: dict[str, Any]) -> tuple[Any, str]:
+    """Returns a client of Ray's job API, and the ID of the job."""
+    from ray.job_submission import JobSubmissionClient
+    from requests import RequestException
+
+    class Client(JobSubmissionClient):  # type: ignore[misc]
+        def _raise_error(self, response: Any) -> None:
+            # Ray raises the same exception for a bad request and for a failure of its own.
+            if response.status_code >= HTTPStatus.INTERNAL_SERVER_ERROR:
+                raise JobApiError(response.text)
+            super()._raise_error(response)
+
+    if set(submission.get("submission_id", "")) & set("/?#"):
+        refuse("Ray uses the jobId in its URLs; choose one without '/', '?' and '#'")
 
     # The requests carry the token. The driver gets its variables from the Ray node, not from here.
     os.environ["no_proxy"] = "*"
-    client = JobSubmissionClient()
-    job = client.submit_job(entrypoint=entrypoint, **submission)
-    signal.signal(signal.SIGTERM, lambda *_: client.stop_job(job))
+    try:
+        client = Client()
+        return client, client.submit_job(entrypoint=entrypoint, **submission)
+    except (ConnectionError, RequestException) as error:
+        raise JobApiError(repr(error)) from error
 
-    async def follow_output() -> bool:
-        has_printed = False
+
+def follow_job(client: Any, job: str) -> Any:
+    """Prints the output of a job until it ends, and returns Ray's `JobDetails`."""
+    printed = 0
+
+    async def follow_output() -> None:
+        nonlocal printed
         async for text in client.tail_job_logs(job):
             print(text, end="", flush=True)
-            has_printed = True
-        return has_printed
+            printed += len(text)
 
-    has_followed = asyncio.run(follow_output())
-    while not (info := client.get_job_info(job)).status.is_terminal():
-        time.sleep(STATUS_POLL_SECONDS)
-    if not has_followed:
+    try:
+        asyncio.run(follow_output())
         # With token authentication, Ray 2.52 closes the stream at once.
-        print(client.get_job_logs(job), end="", flush=True)
+        has_printed_all = printed > 0
+    except Exception as error:
+        say(f"warning: the rest of the driver's output follows when it has ended: {error!r}")
+        has_printed_all = False
+
+    try:
+        while not (info := client.get_job_info(job)).status.is_terminal():
+            time.sleep(STATUS_POLL_SECONDS)
+    except Exception as error:
+        # Ray has accepted the job, and reports the driver's failures only through its status.
+        raise JobApiError(repr(error)) from error
+
+    if not has_printed_all:
+        try:
+            print(client.get_job_logs(job)[printed:], end="", flush=True)
+        except Exception as error:
+            # The driver has ended, and must not run again because of this.
+            say(f"warning: Ray cannot return the output of the driver: {error!r}")
+    return info
+
+
+def submit_driver(entrypoint: str, submission: dict[str, Any]) -> int:
+    """Runs the driver through Ray's job API, prints its output, and returns its exit status."""
+    from ray.job_submission import JobStatus
+
+    try:
+        client, job = submit_job(entrypoint, submission)
+        signal.signal(signal.SIGTERM, lambda *_: client.stop_job(job))
+        info = follow_job(client, job)
+    except JobApiError as error:
+        say(f"Ray's job API has failed: {error}")
+        return EXIT_NODE_FAILED
 
     if info.status == JobStatus.SUCCEEDED:
         return 0
     if info.status == JobStatus.STOPPED:
         return -signal.SIGTERM
+    if info.error_type == "JOB_SUPERVISOR_ACTOR_DIED":
+        say(f"Ray has lost the driver: {info.message}")
+        return EXIT_NODE_FAILED
     if not info.driver_exit_code:
         refuse(f"Ray could not run the driver: {info.message}")
     return int(info.driver_exit_code)

@@ -39,6 +39,21 @@ fn manifest(name: &str, packages: &str, entrypoint: &str) -> Value {
     })
 }
 
+fn add_two_workers(job: &mut Value) {
+    let groups = &mut job["spec"]["rayClusterSpec"];
+    let template = groups["headGroupSpec"]["template"].clone();
+    groups["workerGroupSpecs"] =
+        json!([{"groupName": "small", "replicas": 2, "template": template}]);
+}
+
+/// Requests so many of a node's four CPUs that no worker fits beside the head.
+fn give_the_head_its_own_machine(job: &mut Value) {
+    for (group, cpus) in [("headGroupSpec", 4), ("workerGroupSpecs/0", 1)] {
+        let path = format!("/spec/rayClusterSpec/{group}/template/spec/containers/0");
+        job.pointer_mut(&path).unwrap()["resources"] = json!({"requests": {"cpu": cpus}});
+    }
+}
+
 /// Returns the machine of a pod.
 fn machine_of(cluster: &TeamCluster, pod: &str) -> usize {
     let pod = run(cluster, &format!("get pod {pod} -o json")).json();
@@ -50,6 +65,15 @@ fn kill(cluster: &TeamCluster, machine: usize, name: &str) {
     let pids = cluster.shell_on(machine, &format!("pgrep -x {name}")).ok().stdout;
     assert_eq!(pids.lines().count(), 1, "{name}: {pids}");
     cluster.shell_on(machine, &format!("kill -9 {pids}")).ok();
+}
+
+fn wait_for_generation(cluster: &TeamCluster, generation: u32) {
+    until(&format!("the driver of generation {generation} has its actors"), || {
+        let job = run(cluster, "explain job -o json").json();
+        assert_ne!(job["phase"], "Failed", "{job:#}");
+        let is_current = job["generation"] == generation && job["phase"] == "Running";
+        (is_current && cluster.muster(&["logs", "job"]).stdout.contains("head at")).then_some(())
+    });
 }
 
 fn wait_until_no_process_is_left(cluster: &TeamCluster) {
@@ -168,21 +192,12 @@ fn ray_train_computes_what_one_process_does() {
 fn the_gang_recovers_from_a_killed_worker_and_a_killed_head() {
     let Some(cluster) = cluster_with(RAY) else { return };
     run(&cluster, &on_two_nodes(RAY, "-d --name job -- actors.py hold"));
-    let wait_for_generation = |generation: u32| {
-        until(&format!("the driver of generation {generation} has its actors"), || {
-            let job = run(&cluster, "explain job -o json").json();
-            assert_ne!(job["phase"], "Failed", "{job:#}");
-            let is_current = job["generation"] == generation && job["phase"] == "Running";
-            (is_current && cluster.muster(&["logs", "job"]).stdout.contains("head at"))
-                .then_some(())
-        });
-    };
 
-    wait_for_generation(1);
+    wait_for_generation(&cluster, 1);
     kill(&cluster, machine_of(&cluster, "job-worker-0"), "raylet");
-    wait_for_generation(2);
+    wait_for_generation(&cluster, 2);
     kill(&cluster, machine_of(&cluster, "job-head-0"), "gcs_server");
-    wait_for_generation(3);
+    wait_for_generation(&cluster, 3);
 
     // The actors outlive the request to stop, so that a driver can save their state.
     run(&cluster, "suspend job");
@@ -190,9 +205,39 @@ fn the_gang_recovers_from_a_killed_worker_and_a_killed_head() {
     wait_until_no_process_is_left(&cluster);
 
     run(&cluster, "resume job");
-    wait_for_generation(4);
+    wait_for_generation(&cluster, 4);
     run(&cluster, "exec job-head-0 -- touch /tmp/go");
     cluster.wait_for_phase("job", "Succeeded");
+    wait_until_no_process_is_left(&cluster);
+}
+
+#[test]
+#[ignore = "long: installs Ray, and runs alone because of its fixed timeouts"]
+fn a_failure_of_the_job_api_restarts_the_gang_and_a_bad_request_does_not() {
+    let Some(cluster) = cluster_with(RAY) else { return };
+    let mut job = manifest("job", RAY, "python -u actors.py hold");
+    // Only a driver with such settings is started through the job API.
+    job["spec"]["runtimeEnvYAML"] = "env_vars: {GREETING: hello}".into();
+    cluster.write("job.json", &job.to_string());
+    run(&cluster, "run -d job.json");
+
+    wait_for_generation(&cluster, 1);
+    // The brackets keep the pattern from matching the shell's own command line.
+    let kill_dashboard = "pkill -9 -f 'dashboard/dashboard[.]py'";
+    cluster.shell_on(machine_of(&cluster, "job-head-0"), kill_dashboard).ok();
+    wait_for_generation(&cluster, 2);
+    cluster.shell_on(machine_of(&cluster, "job-head-0"), "pkill -9 -f '^ray::JobSupervisor'").ok();
+    wait_for_generation(&cluster, 3);
+
+    run(&cluster, "exec job-head-0 -- touch /tmp/go");
+    cluster.wait_for_phase("job", "Succeeded");
+
+    let mut job = manifest("bad", RAY, "true");
+    job["spec"]["runtimeEnvYAML"] = "working_dir: /missing".into();
+    apply(&cluster, &job);
+    let job = cluster.wait_for_phase("bad", "Failed");
+    assert_eq!(job["generation"], 1, "{job:#}");
+    assert!(job.to_string().contains("/missing"), "{job:#}");
     wait_until_no_process_is_left(&cluster);
 }
 
@@ -252,17 +297,28 @@ fn a_runtime_environment_reaches_the_driver_in_the_newest_and_the_oldest_ray() {
         let Some(cluster) = cluster_with(packages) else { return };
         let mut job = manifest("job", packages, "python actors.py");
         job["spec"]["runtimeEnvYAML"] = "env_vars: {GREETING: hello, EXIT_CODE: '5'}".into();
-        let groups = &mut job["spec"]["rayClusterSpec"];
-        let template = groups["headGroupSpec"]["template"].clone();
-        groups["workerGroupSpecs"] =
-            json!([{"groupName": "small", "replicas": 2, "template": template}]);
+        add_two_workers(&mut job);
+        if packages == OLDEST_RAY {
+            give_the_head_its_own_machine(&mut job);
+        }
 
         cluster.write("job.json", &job.to_string());
         let outcome = cluster.muster(&["run", "--exit-code", "job.json"]);
         assert_eq!(outcome.code, 5, "{outcome:?}");
         assert_eq!(outcome.stdout.matches("with hello").count(), 1, "{outcome:?}");
+        assert!(!outcome.stdout.contains("may attach the driver"), "{outcome:?}");
         wait_until_no_process_is_left(&cluster);
     }
+}
+
+#[test]
+#[ignore = "long: installs Ray, and runs alone because of its fixed timeouts"]
+fn an_old_ray_warns_if_the_head_shares_its_machine_with_an_isolated_worker() {
+    let Some(cluster) = cluster_with(OLDEST_RAY) else { return };
+    let mut job = manifest("job", OLDEST_RAY, "sleep 600");
+    add_two_workers(&mut job);
+    apply(&cluster, &job);
+    cluster.wait_for_logs("job", "may attach the driver to a worker", 1);
 }
 
 #[test]
