@@ -436,8 +436,9 @@ def follow_job(client: Any, job: str) -> Any:
 
     try:
         asyncio.run(follow_output())
-        # With token authentication, Ray 2.52 closes the stream at once.
-        has_printed_all = printed > 0
+        # With token authentication, Ray 2.52 closes the stream at once. Every version closes it
+        # normally if it breaks behind the dashboard.
+        has_printed_all = printed > 0 and client.get_job_info(job).status.is_terminal()
     except Exception as error:
         say(f"warning: the rest of the driver's output follows when it has ended: {error!r}")
         has_printed_all = False
