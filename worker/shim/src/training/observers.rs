@@ -330,14 +330,15 @@ mod tests {
         // Times count from the first examination, which may already find the place.
         let mut now = Instant::now() + WORK_WINDOW;
         observers.report(now, READER);
-        let health = until("its place is known", || {
+        // Idle time is measured with the real clock, and two reports may be within a millisecond.
+        let health = until("it is idle and its place is known", || {
             now += WORK_WINDOW;
-            observers.report(now, READER).pop().filter(|health| health.signals.place.is_some())
+            let health = observers.report(now, READER).pop()?;
+            (health.idle_for > Millis(0) && health.signals.place.is_some()).then_some(health)
         });
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(matches!(health.state, ProcessState::Stopped(Millis(9000..))), "{health:?}");
-        assert!(health.idle_for > Millis(0));
         assert_eq!(health.signals.place.unwrap().line, "train.py:3");
     }
 }
