@@ -209,7 +209,7 @@ fn a_version_that_another_python_has_pinned_is_not_built_from_source() {
 }
 
 #[test]
-#[ignore = "verify: downloads uv"]
+#[ignore = "long: downloads uv"]
 fn the_tested_uv_replaces_another_unless_the_mirror_lacks_it() {
     for (offered, expected) in [(UV_VERSION, UV_VERSION), ("97", "98")] {
         let site = Site::new();

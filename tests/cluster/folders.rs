@@ -196,7 +196,7 @@ fn another_member_has_the_folder_when_the_leader_is_gone() {
 }
 
 #[test]
-#[ignore = "verify: starts daemons"]
+#[ignore = "long: starts daemons"]
 fn a_node_evicts_old_folders_to_stay_within_its_disk_budget() {
     let mut instance = Instance::new();
     // The budget also covers environments, so this node must not share those of other tests.

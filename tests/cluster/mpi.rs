@@ -222,7 +222,7 @@ fn check_hosts(job: &str, setting: Setting, slots: usize, hosts: &[Value]) {
 }
 
 #[test]
-#[ignore = "verify: needs root and MPI"]
+#[ignore = "long: needs root and MPI"]
 fn open_mpi_5_runs_on_a_machine_without_user_namespaces() {
     check(OPEN_MPI_5, Setting::WithoutUserNamespaces, &[1]);
 }

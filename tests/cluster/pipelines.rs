@@ -59,7 +59,7 @@ fn the_client_of_kubeflow_pipelines_works_unmodified() {
 }
 
 #[test]
-#[ignore = "verify: needs the SDK"]
+#[ignore = "long: needs the SDK"]
 fn a_pipeline_imports_from_its_project_and_an_annotation_adds_a_package() {
     const STEPS: &str = "
 from kfp import dsl

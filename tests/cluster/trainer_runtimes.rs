@@ -12,7 +12,7 @@ fn train_on(instance: Instance, runtimes: &[&str]) {
 }
 
 #[test]
-#[ignore = "verify: needs the SDKs and MPI"]
+#[ignore = "long: needs the SDKs and MPI"]
 fn a_function_runs_on_the_mpi_runtime() {
     train_on(Instance::up(), &["mpi-distributed"]);
 }

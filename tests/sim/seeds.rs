@@ -128,7 +128,7 @@ fn whole_clusters_keep_every_promise_in_the_storm_and_come_to_an_end_after_it() 
 }
 
 #[test]
-#[ignore = "verify: simulates many faults"]
+#[ignore = "long: simulates many faults"]
 fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
     let traces = DETERMINISM_SEEDS.map(|seed| {
         let once = run(Plan::of(seed), RunOptions::default());

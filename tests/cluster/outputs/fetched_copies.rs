@@ -96,7 +96,7 @@ fn a_job_that_resumes_elsewhere_with_new_code_keeps_what_it_wrote_over_the_snaps
 }
 
 #[test]
-#[ignore = "verify: needs root"]
+#[ignore = "long: needs root"]
 fn a_fetched_file_stays_an_output_and_an_edited_one_does_not() {
     let Some(cluster) = TeamCluster::up() else { return };
     // The folder is large enough for an overlay.

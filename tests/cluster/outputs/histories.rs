@@ -268,7 +268,7 @@ fn run_history(setting: &mut dyn Setting, seed: u64, ranks: u64, options: &str, 
 }
 
 #[test]
-#[ignore = "verify: starts daemons"]
+#[ignore = "long: starts daemons"]
 fn on_one_machine() {
     run_history(&mut Instance::up(), 1, 2, "--workspace private", &EVENTS);
 }

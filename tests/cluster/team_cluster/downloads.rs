@@ -187,7 +187,7 @@ fn a_version_names_what_the_initializers_have_downloaded() {
 }
 
 #[test]
-#[ignore = "verify: needs root"]
+#[ignore = "long: needs root"]
 fn a_read_only_claim_has_its_files_on_all_nodes() {
     let Some(cluster) = TeamCluster::up() else { return };
     let read = |volume: &str| {

@@ -21,7 +21,7 @@ open(f'model-{rank}', 'w').write(rate)
 ";
 
 #[test]
-#[ignore = "verify: needs root and Chromium"]
+#[ignore = "long: needs root and Chromium"]
 fn earlier_runs_are_read_resumed_and_pruned() {
     let Some(mut cluster) = TeamCluster::up() else { return };
     let Some(browser) = Browser::start_as_member(&cluster) else { return };

@@ -36,7 +36,7 @@ fn train_with_module(cluster: &TeamCluster, nodes: usize) -> String {
 }
 
 #[test]
-#[ignore = "verify: needs root"]
+#[ignore = "long: needs root"]
 fn a_job_with_the_module_leaves_a_drained_node_with_all_its_files() {
     for (nodes, moves_data) in [(1, false), (1, true), (2, false)] {
         let Some(cluster) = TeamCluster::up() else { return };

@@ -58,7 +58,7 @@ fn upload_manifest(page: &Tab<'_>) -> Value {
 }
 
 #[test]
-#[ignore = "verify: needs root, nginx, openssl and Chromium"]
+#[ignore = "long: needs root, nginx, openssl and Chromium"]
 fn the_page_notebooks_and_logins_work_behind_the_block_of_the_manual() {
     if !has_programs(&["nginx", "openssl"]) {
         return;

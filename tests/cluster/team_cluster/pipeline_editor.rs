@@ -36,7 +36,7 @@ fn tab_to(tab: &Tab<'_>, selector: &str, text: &str) {
 }
 
 #[test]
-#[ignore = "verify: needs root and Chromium"]
+#[ignore = "long: needs root and Chromium"]
 fn a_script_is_appended_to_a_run_by_keyboard_and_only_it_executes() {
     let Some(mut cluster) = TeamCluster::up() else { return };
     let Some(browser) = Browser::start_as_member(&cluster) else { return };

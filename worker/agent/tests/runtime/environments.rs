@@ -188,7 +188,7 @@ async fn a_build_ends_with_the_last_replica_that_waits_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "verify: builds a Python environment"]
+#[ignore = "long: builds a Python environment"]
 async fn an_environment_that_somebody_deleted_is_built_again() {
     let (lab, folder) = lab();
     let mut node = lab.open().await;

@@ -48,7 +48,7 @@ fn uv_builds_an_environment_once_and_finds_it_again() {
 }
 
 #[test]
-#[ignore = "verify: builds a Python environment"]
+#[ignore = "long: builds a Python environment"]
 fn pip_builds_the_same_where_uv_is_off() {
     let Some(fixture) = TestStore::with(&[("MUSTER_UV", "off")]) else { return };
     let (built, reports) = fixture.ensure_with_reports("six==1.16.0");
@@ -144,7 +144,7 @@ fn pips_own_configuration_reaches_uv() {
 }
 
 #[test]
-#[ignore = "verify: builds a Python environment"]
+#[ignore = "long: builds a Python environment"]
 fn versions_that_cannot_be_had_are_told_with_the_tools_own_words() {
     for variables in [&[][..], &[("MUSTER_UV", "off")]] {
         let Some(fixture) = TestStore::with(variables) else { return };

@@ -88,7 +88,7 @@ fn what_is_installed_in_a_layer_stays_out_of_the_environment() {
 }
 
 #[test]
-#[ignore = "verify: builds a Python environment"]
+#[ignore = "long: builds a Python environment"]
 fn a_layer_may_lie_anywhere_and_its_pip_still_installs_into_it() {
     // This test uses only Python, pip and a local wheel, so it needs no index.
     let fixture = TestStore::on(Machine::from_variables(crate::support::this_machine()));
