@@ -412,6 +412,7 @@ def submit_job(entrypoint: str, submission: dict[str, Any]) -> tuple[Any, str]:
                 raise JobApiError(response.text)
             super()._raise_error(response)
 
+    # Coordinators before 0.6 accept such a job, and it would restart forever.
     if set(submission.get("submission_id", "")) & set("/?#"):
         refuse("Ray uses the jobId in its URLs; choose one without '/', '?' and '#'")
 

@@ -57,7 +57,7 @@ pub(super) fn read<'m>(spec: &JsonCursor<'m>, findings: &mut Findings) -> Driver
     let metadata = spec.field("metadata").value().cloned();
     let arguments = [
         ("runtime_env", runtime_environment(&spec.field("runtimeEnvYAML"), findings)),
-        ("submission_id", spec.field("jobId").nonempty().map(Value::from)),
+        ("submission_id", submission_id(&spec.field("jobId"), findings)),
         ("metadata", metadata.filter(|map| map.as_object().is_some_and(|map| !map.is_empty()))),
         ("entrypoint_num_cpus", amount(&spec.field("entrypointNumCpus"), findings)),
         ("entrypoint_num_gpus", amount(&spec.field("entrypointNumGpus"), findings)),
@@ -76,6 +76,15 @@ fn runtime_environment(field: &JsonCursor<'_>, findings: &mut Findings) -> Optio
     // The text is not repeated, because its variables may hold credentials.
     findings.forbidden(field.path(), format!("must be one YAML mapping: {problem}"));
     None
+}
+
+fn submission_id(field: &JsonCursor<'_>, findings: &mut Findings) -> Option<Value> {
+    let id = field.nonempty()?;
+    if id.contains(['/', '?', '#']) {
+        let advice = "Ray uses it in its URLs; choose one without '/', '?' and '#'";
+        findings.invalid(field.path(), id, advice);
+    }
+    Some(id.into())
 }
 
 fn amount(field: &JsonCursor<'_>, findings: &mut Findings) -> Option<Value> {
