@@ -17,7 +17,7 @@ use std::time::SystemTime;
 
 use ignore::{DirEntry, WalkBuilder};
 use muster_blobs::Digest;
-use muster_outputs::RESTART_COPIES;
+use muster_outputs::{DATA_MARKER, RESTART_COPIES};
 use muster_proto::v1 as wire;
 use tokio::sync::mpsc;
 
@@ -95,6 +95,9 @@ pub struct Scan {
     pub links_out: Vec<String>,
     /// The files that are sent although their names suggest that they hold credentials.
     pub credentials: Vec<String>,
+    /// The data directories of daemons, which hold keys. They are sent, because they may also hold
+    /// files of the user.
+    pub data_directories: Vec<PathBuf>,
     /// The files whose secrets have been replaced.
     pub redacted: Vec<String>,
     /// The location of each part.
@@ -157,6 +160,9 @@ impl Scan {
 
         let bytes = files.iter().map(|(file, _)| file.metadata.size()).sum();
         let paths = files.iter().map(|(file, _)| &file.path);
+        let markers = paths.clone().filter(|path| path.ends_with(DATA_MARKER));
+        let data_directories =
+            markers.filter_map(|path| path.parent()).map(Path::to_owned).collect();
         let mut credentials: Vec<String> = paths
             .filter(|path| may_hold_credentials(path))
             .map(|path| path.display().to_string())
@@ -193,6 +199,7 @@ impl Scan {
             left_out,
             links_out,
             credentials,
+            data_directories,
             redacted: Vec::new(),
             locations,
             texts: HashMap::new(),

@@ -271,6 +271,32 @@ fn what_is_ignored_or_useless_elsewhere_stays() {
 }
 
 #[test]
+fn a_data_directory_is_reported_if_it_is_sent() {
+    let fixture = Fixture::new();
+    for path in ["state/.muster-data", "state/trust/operator.pem", "state/rows.csv"] {
+        fixture.write(path, "x");
+    }
+    let scan = fixture.scan().unwrap();
+    assert_eq!(scan.data_directories, [Path::new("state")]);
+    assert_eq!(scan.files, 3);
+
+    fixture.write(".musterignore", "state\n");
+    assert!(fixture.scan().unwrap().data_directories.is_empty());
+}
+
+#[test]
+fn the_files_of_a_data_directory_are_no_sources() {
+    let fixture = Fixture::new();
+    for path in ["train.py", "state/.muster-data", "state/agent/replicas/a/launch.json"] {
+        fixture.write(path, "{}");
+    }
+    let cache = tempfile::tempdir().unwrap();
+    let scan = Scan::read_sources(&fixture.project(), &cache.path().join("cache")).unwrap();
+    assert_eq!(scan.files, 1);
+    assert_eq!(scan.left_out, ["state"]);
+}
+
+#[test]
 fn a_directory_and_the_ignored_files_in_it_each_need_an_exception() {
     for (ignored, exceptions, left_out) in [
         ("*.bin\n", "!/data\n", &["data/set/train.bin"][..]),

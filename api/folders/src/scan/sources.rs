@@ -11,6 +11,7 @@ use ignore::DirEntry;
 use muster_blobs::Digest;
 use muster_model::matches_any_pattern;
 use muster_model::observation::{PROGRAM_EXTENSIONS, SETTINGS_EXTENSIONS, TEXT_EXTENSIONS};
+use muster_outputs::DATA_MARKER;
 
 use super::secrets::{REDACTED, file_without_secrets, has_secret_name};
 use super::{Additions, File, IGNORE_FILE, Scan, Walked, filter, left_out, walker};
@@ -132,6 +133,7 @@ impl Scan {
             left_out: Vec::new(),
             links_out: Vec::new(),
             credentials: Vec::new(),
+            data_directories: Vec::new(),
             redacted: Vec::new(),
             locations: HashMap::new(),
             texts: HashMap::new(),
@@ -193,6 +195,10 @@ fn may_have_sources(entry: &DirEntry) -> bool {
     }
     if !entry.file_type().is_some_and(|kind| kind.is_dir()) {
         return true;
+    }
+    // A daemon's records look like settings, and change all the time.
+    if entry.path().join(DATA_MARKER).exists() {
+        return false;
     }
 
     let Ok(entries) = fs::read_dir(entry.path()) else { return false };

@@ -330,6 +330,18 @@ fn print_summary(
         ));
     }
 
+    for data in scan.data_directories.iter().take(MAX_NAMES_SHOWN) {
+        let (name, advice) = if data.as_os_str().is_empty() {
+            ("the folder".into(), "give the project a folder of its own")
+        } else {
+            (data.to_string_lossy(), "add it to .musterignore")
+        };
+        print_message(format!(
+            "warning: {name} is a data directory of Muster, so keys are sent, and stay in the \
+             caches of the cluster; {advice}"
+        ));
+    }
+
     for link in scan.links_out.iter().take(MAX_NAMES_SHOWN) {
         print_message(format!(
             "warning: {link} links out of the folder; the link is sent, but not its target"
