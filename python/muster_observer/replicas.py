@@ -106,6 +106,8 @@ class ReplicaSample:
         # The program may have replaced the method since.
         if self._forwards is not None and parallel._pre_forward is self._forwards[0]:
             parallel._pre_forward = self._forwards[1]
+        # The method refers to this sample, whose buffers would otherwise wait for a collection.
+        self._forwards = None
 
     def is_ready(self) -> bool:
         snapshots = [self._weights, self._inputs, *self._gradients.values()]

@@ -15,8 +15,11 @@ from .waiting import WaitingTime
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from types import FrameType
-    from typing import Any
+    from typing import Any, TypeVar
+
+    Result = TypeVar("Result")
 
 # The shim does not count the work of a thread with this name.
 THREAD_NAME = b"muster-observer"
@@ -141,7 +144,9 @@ class Reporter:
             self._moved_at = now
             self._groups = None
         elif self._groups is None and self._recorder and now - self._moved_at >= STILL_SECONDS:
-            self._groups = self._recorder.groups() if counters.has_unfinished else []
+            # A collection could free a pinned tensor of the program here. That waits for the stuck
+            # stream while it holds the GIL, so nothing would be reported any more.
+            self._groups = without_gc(self._recorder.groups) if counters.has_unfinished else []
 
     def _send(self) -> None:
         self._sent = self._signals()
@@ -193,11 +198,18 @@ class Reporter:
 
 def current_frames() -> dict[int, FrameType]:
     """Python 3.11 before 3.11.9 can deadlock if it collects garbage during this call."""
-    if not ((3, 11) <= sys.version_info < (3, 11, 9) and gc.isenabled()):
-        return sys._current_frames()
+    if (3, 11) <= sys.version_info < (3, 11, 9):
+        return without_gc(sys._current_frames)
+    return sys._current_frames()
+
+
+def without_gc(function: Callable[[], Result]) -> Result:
+    """Calls a function while the garbage collector is paused."""
+    if not gc.isenabled():
+        return function()
     gc.disable()
     try:
-        return sys._current_frames()
+        return function()
     finally:
         gc.enable()
 

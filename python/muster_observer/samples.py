@@ -145,7 +145,9 @@ class Sampler:
     def _check_at_end(self, groups: list[dict[str, Any]]) -> None:
         # A fork has only inherited the finalizer.
         if os.getpid() == self._pid:
-            self._judge(self._observer.progress.steps, self._snapshot(trainable(groups)))
+            # This may run in any thread, and cannot wait for a copy from a device.
+            parameters = [it for it in trainable(groups) if it.is_cpu]
+            self._judge(self._observer.progress.steps, self._snapshot(parameters))
 
     def finish(self) -> None:
         if self._at_optimizers_end is not None:

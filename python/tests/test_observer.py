@@ -1,10 +1,12 @@
 """The observer without torch. The stand-ins for GPUs and NCCL refuse what CUDA forbids."""
 
+import gc
 import json
 import signal
 import socket
 import subprocess
 import sys
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from textwrap import dedent
@@ -13,17 +15,25 @@ from types import SimpleNamespace
 import pytest
 
 import muster_observer
-from muster_observer.collectives import FlightRecorder
+from muster_observer import snapshots
+from muster_observer.collectives import Counters, FlightRecorder
 from muster_observer.hooks import KEPT_STEPS, Observer, Progress
 from muster_observer.logged import Logger
+from muster_observer.reporter import STILL_SECONDS, Reporter
 from muster_observer.snapshots import Snapshot
 from muster_observer.waiting import WaitingTime
 
 
 class Gpu:
+    """Stands for `torch.cuda`. It notes each event and pinned tensor that is created or freed."""
+
+    # It also stands for the device of a tensor.
+    type = "cuda"
+
     def __init__(self):
         self.is_capturing = False
         self.has_copied = False
+        self.created = self.freed = 0
 
     def is_initialized(self):
         return True
@@ -34,21 +44,66 @@ class Gpu:
     def current_stream(self, _device):
         return self
 
-    def record_event(self):
-        assert not self.is_capturing
-        return self
+    def torch(self):
+        native = SimpleNamespace(
+            _functorch=SimpleNamespace(is_functorch_wrapped_tensor=lambda _: False),
+            _len_torch_dispatch_stack=int,
+            _is_tracing=bool,
+        )
+        self.Event = partial(Event, self)
+        return SimpleNamespace(
+            Tensor=Tensor,
+            nn=SimpleNamespace(Parameter=Tensor),
+            strided="strided",
+            cuda=self,
+            _C=native,
+            inference_mode=nullcontext,
+            empty=partial(Pinned, self),
+        )
+
+
+class Resource:
+    def __init__(self, gpu):
+        self.gpu = gpu
+        gpu.created += 1
+
+    def __del__(self):
+        self.gpu.freed += 1
+
+
+class Event(Resource):
+    def record(self, _stream):
+        assert not self.gpu.is_capturing
 
     def query(self):
-        assert not self.is_capturing, "a query invalidates the capture"
-        return self.has_copied
+        assert not self.gpu.is_capturing, "a query invalidates the capture"
+        return self.gpu.has_copied
+
+
+class Pinned(Resource):
+    def __init__(self, gpu, _size, dtype, device, pin_memory):
+        assert device == "cpu" and pin_memory, "a copy to pageable memory waits for the device"
+        super().__init__(gpu)
+
+    def __getitem__(self, _slice):
+        return self
+
+    def copy_(self, tensor, non_blocking=False):
+        assert non_blocking and not self.gpu.is_capturing
+        self.values = tensor.values
+
+    def tolist(self):
+        assert self.gpu.has_copied, "the copy has not arrived"
+        return self.values
 
 
 class Tensor:
-    layout, device, shape = "strided", SimpleNamespace(type="cuda"), (2,)
+    layout, dtype, shape = "strided", "float32", (2,)
     is_nested = is_quantized = False
+    is_cuda = True
 
-    def __init__(self, gpu, is_cuda=True):
-        self.gpu, self.is_cuda = gpu, is_cuda
+    def __init__(self, gpu, values=(1.0, 2.0)):
+        self.device, self.values = gpu, values
 
     def is_complex(self):
         return False
@@ -68,27 +123,16 @@ class Tensor:
     def as_strided(self, _size, _stride):
         return self
 
-    def to(self, device, non_blocking=False):
-        assert device == "cpu" and non_blocking and not self.gpu.is_capturing
-        return Tensor(self.gpu, is_cuda=False)
 
-    def tolist(self):
-        assert not self.is_cuda, "this synchronizes the device"
-        assert self.gpu.has_copied, "the copy has not arrived"
-        return [1.0, 2.0]
+def snapshot_of(gpu, values=(1.0, 2.0)):
+    snapshot = Snapshot(gpu.torch())
+    snapshot.add(Tensor(gpu, values))
+    return snapshot
 
 
 def test_a_gpu_is_never_waited_for_or_touched_during_a_capture():
     gpu = Gpu()
-    native = SimpleNamespace(
-        _functorch=SimpleNamespace(is_functorch_wrapped_tensor=lambda _: False),
-        _len_torch_dispatch_stack=int,
-        _is_tracing=bool,
-    )
-    modules = SimpleNamespace(Parameter=Tensor)
-    torch = SimpleNamespace(Tensor=Tensor, nn=modules, strided="strided", cuda=gpu, _C=native)
-    snapshot = Snapshot(torch)
-    snapshot.add(Tensor(gpu))
+    snapshot = snapshot_of(gpu)
     assert not snapshot.is_ready()
 
     gpu.has_copied = gpu.is_capturing = True
@@ -96,6 +140,55 @@ def test_a_gpu_is_never_waited_for_or_touched_during_a_capture():
     assert not snapshot.is_ready() and not snapshot.is_whole
     gpu.is_capturing = False
     assert snapshot.is_ready() and snapshot.parts() == [[1.0, 2.0]]
+
+
+def test_events_and_pinned_tensors_are_reused_once_their_copy_has_arrived():
+    gpu = Gpu()
+    snapshot_of(gpu)
+    unread = snapshot_of(gpu, (3.0, 4.0))
+    assert gpu.created == 4, "the first copy may still be written"
+
+    gpu.has_copied = True
+    for step in range(100):
+        assert snapshot_of(gpu, (step, step)).parts() == [[step, step]]
+    assert unread.parts() == [[3.0, 4.0]]
+    assert gpu.created == 4
+
+
+def test_events_and_pinned_tensors_are_never_freed():
+    """That would call CUDA, which aborts a fork, and blocks any thread behind a stuck stream."""
+    gpu = Gpu()
+    snapshot_of(gpu)
+    garbage = snapshot_of(gpu)
+    garbage.cycle = garbage
+    del garbage
+    # The shutdown of an interpreter does this, also in a fork.
+    snapshots._pools.clear()
+    gc.collect()
+    assert (gpu.created, gpu.freed) == (4, 0)
+
+
+def test_reading_a_stuck_flight_recorder_collects_none_of_the_programs_garbage():
+    gpu = Gpu()
+    gc.collect()
+    garbage = Resource(gpu)
+    garbage.cycle = garbage
+    del garbage
+
+    reporter = Reporter(Observer(None), Progress())
+    counters = Counters()
+    counters.has_unfinished = True
+    entries = json.dumps([{"input_sizes": [[1]]}] * 2000)
+    reporter._recorder = SimpleNamespace(
+        counters=lambda: counters, groups=lambda: [{"begun": len(json.loads(entries))}]
+    )
+    reporter._frame = lambda: None
+    reporter._look()
+    reporter._moved_at -= STILL_SECONDS
+    reporter._look()
+
+    assert reporter._groups == [{"begun": 2000}]
+    assert gpu.freed == 0 and gc.isenabled()
 
 
 def test_what_the_host_has_queued_behind_a_blocked_collective_has_not_begun():
