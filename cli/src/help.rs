@@ -35,8 +35,8 @@ const RUN_SECTIONS: [(Option<&str>, &str); 6] = [
     ),
     (
         Some("Environment"),
-        "packages requirements python image no_install secret env_file export no_torchrun_env ray \
-         pty",
+        "packages requirements python image no_install secret env_file export no_torchrun_env \
+         no_observe ray pty",
     ),
     (Some("Files"), "workspace fetch volume share workdir from no_record"),
     (Some("Restarts"), "max_restarts restart_args hang_after signal no_warm_start"),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use muster_tests::{Instance, Job, free_port, script_path, until, until_within};
+use muster_tests::{Instance, Job, Outcome, free_port, script_path, until, until_within};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -68,6 +68,36 @@ fn a_deadlock_is_explained_and_a_job_that_succeeds_says_that_its_weights_are_nan
 }
 
 #[test]
+fn no_observe_keeps_all_of_musters_code_out_of_the_program() {
+    let instance = Instance::up();
+    let folder = tempfile::tempdir().unwrap();
+    let script = "import sys\n\
+        finders = [type(it).__module__ for it in sys.meta_path]\n\
+        hooks = [it for it in finders + list(sys.modules) if 'muster' in it]\n\
+        print(f'hooks={len(hooks)}')\n";
+    std::fs::write(folder.path().join("hooks.py"), script).unwrap();
+    let muster = |line: &str| {
+        let line = format!("{line} --no-install -- python3 hooks.py");
+        let mut command = instance.command(&Vec::from_iter(line.split(' ')));
+        Outcome::of(command.current_dir(&folder).output().unwrap())
+    };
+
+    let observed = muster("run").ok().stdout;
+    assert!(observed.contains("hooks=") && !observed.contains("hooks=0"), "{observed}");
+    assert!(muster("run --no-observe").ok().stdout.contains("hooks=0"));
+    muster("search x=1,2 --name trials --maximize hooks --no-observe").ok();
+    let trials = instance.muster(&["get", "trials", "-o", "json"]).ok().json();
+    let trials = trials["items"].as_array().unwrap().iter();
+    let hooks = trials.map(|trial| &trial["status"]["observation"]["metrics"][0]["latest"]);
+    assert_eq!(Vec::from_iter(hooks), ["0", "0"]);
+
+    for option in ["--auto-resume", "--hang-after=5m"] {
+        let refused = muster(&format!("run --no-observe {option}"));
+        assert!(refused.code == 2 && refused.stderr.contains("--no-observe"), "{refused:#?}");
+    }
+}
+
+#[test]
 #[ignore = "long: findings about hangs, which take a minute"]
 fn hangs_are_explained_with_their_rank_and_line() {
     let instance = start();
@@ -127,7 +157,7 @@ fn wrong_results_of_short_runs_and_a_slow_rank_are_found() {
 }
 
 #[test]
-#[ignore = "long: healthy trainings, with and without Muster"]
+#[ignore = "verify: healthy trainings, with and without Muster"]
 fn healthy_trainings_get_no_finding_and_the_results_that_they_have_without_muster() {
     let instance = start();
     let script = script_path("healthy_trainings.py");

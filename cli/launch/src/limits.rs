@@ -16,6 +16,8 @@ pub struct Limits {
     pub auto_resumes: bool,
     /// Whether restarts repeat the imports.
     pub(crate) restarts_cold: bool,
+    /// Whether the node must leave the program's Python processes alone.
+    pub(crate) is_unobserved: bool,
     /// How long the job is kept after it ends, if it must delete itself because the client has
     /// detached.
     pub(crate) ttl_seconds: Option<u64>,
@@ -70,7 +72,9 @@ impl Limits {
             signal,
             restarts: flags.max_restarts,
             hang_after: flags.hang_after.clone(),
-            restarts_cold: flags.no_warm_start,
+            // A standby also needs a hook in the program, to learn its imports.
+            restarts_cold: flags.no_warm_start || flags.no_observe,
+            is_unobserved: flags.no_observe,
             restart_arguments,
             auto_resumes: flags.auto_resume,
             ttl_seconds: None,

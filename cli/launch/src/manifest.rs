@@ -2,8 +2,8 @@
 //! which the agent starts the processes, an Indexed Job for an array, or a RayJob.
 
 use muster_model::annotations::{
-    AUTO_RESUME, FOLDER, GPU_FRACTION, HANG_AFTER, LAUNCHER, ORIGIN, RESTART_ARGS, RUN, SIGNAL,
-    SPREAD, SUBMIT_DIR, TMP_INPUTS, TORCHRUN_ENV, WARM, WORKSPACE, Workspace,
+    AUTO_RESUME, FOLDER, GPU_FRACTION, HANG_AFTER, LAUNCHER, OBSERVE, ORIGIN, RESTART_ARGS, RUN,
+    SIGNAL, SPREAD, SUBMIT_DIR, TMP_INPUTS, TORCHRUN_ENV, WARM, WORKSPACE, Workspace,
 };
 use muster_model::{JobOrigin, Metadata, ObjectMeta, show_gpu_millis};
 use serde_json::{Map, Value, json};
@@ -261,6 +261,9 @@ impl TrainingSpec {
         }
         if self.limits.restarts_cold {
             template.set_annotation(WARM, "false");
+        }
+        if self.limits.is_unobserved {
+            template.set_annotation(OBSERVE, "false");
         }
         if self.origin == JobOrigin::CommandLine {
             template.set_annotation(ORIGIN, JobOrigin::COMMAND_LINE);

@@ -134,6 +134,10 @@ pub struct Program {
     /// Disable warm restarts, which keep a standby process with the program's imports in memory.
     #[arg(long)]
     pub no_warm_start: bool,
+    /// Run none of Muster's code inside the program, to rule it out as a cause of a problem. The
+    /// job then has no findings, warm restarts or record of the files that it reads and writes.
+    #[arg(long, conflicts_with_all = ["auto_resume", "hang_after"])]
+    pub no_observe: bool,
     /// Run the program once for each index, which it finds in MUSTER_ARRAY_INDEX: 0-99, 1,3,7 or
     /// 0-90:10. With %8 at the end, at most 8 run at a time.
     #[arg(
