@@ -3,6 +3,7 @@
 
 mod data_of_0_4;
 mod data_of_0_5;
+mod data_of_0_6;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -149,6 +150,13 @@ fn data_of_0_1_opens_whole_and_can_be_used() {
 #[track_caller]
 fn in_team(instance: &Instance, arguments: &[&str]) -> Outcome {
     instance.muster(&[&["-n", "team-a"], arguments].concat()).ok()
+}
+
+/// Runs a command of the team in a folder.
+#[track_caller]
+fn run_in(instance: &Instance, folder: &Path, line: &str) -> Outcome {
+    let arguments: Vec<&str> = ["-n", "team-a"].into_iter().chain(line.split(' ')).collect();
+    Outcome::of(instance.command(&arguments).current_dir(folder).output().unwrap()).ok()
 }
 
 /// Compares the output of a command with the file that `version` wrote.
@@ -340,6 +348,11 @@ fn commands_flags_defaults_and_metrics_of_0_4_still_exist() {
 #[test]
 fn commands_flags_defaults_and_metrics_of_0_5_still_exist() {
     check_commands_and_metrics("0.5");
+}
+
+#[test]
+fn commands_flags_defaults_and_metrics_of_0_6_still_exist() {
+    check_commands_and_metrics("0.6");
 }
 
 fn check_commands_and_metrics(version: &str) {

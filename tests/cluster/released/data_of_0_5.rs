@@ -4,10 +4,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use muster_tests::{Instance, Outcome, Role, skip, until};
+use muster_tests::{Instance, Role, skip, until};
 
 use super::{
     changed_objects, changed_output, in_team, is_of_another_place, open_data_of, released_file,
+    run_in,
 };
 
 const VERSION: &str = "0.5";
@@ -35,13 +36,6 @@ const CORRECTIONS: [&str; 14] = [
 
 fn open() -> Instance {
     open_data_of(VERSION, &["--node-name", "node-1", "--capacity", "cpu=8,nvidia.com/gpu=2"])
-}
-
-/// Runs a command of the team in a folder.
-#[track_caller]
-fn run_in(instance: &Instance, folder: &Path, line: &str) -> Outcome {
-    let arguments: Vec<&str> = ["-n", "team-a"].into_iter().chain(line.split(' ')).collect();
-    Outcome::of(instance.command(&arguments).current_dir(folder).output().unwrap()).ok()
 }
 
 fn read(path: impl AsRef<Path>) -> String {
