@@ -27,36 +27,13 @@ jobs:
             parts: clippy
           - name: tests
             parts: build tests
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    # The tests need root and Debian's packages. They create namespaces and containers, whose
-    # overlays cannot be on the overlay of this container.
-    container:
-      image: rust:1.95.0-bookworm
-      options: --privileged --init
-      volumes:
-        - /tmp
-    env:
-      # Pinned, because `verify` denies warnings and each new Rust adds some.
-      RUSTUP_TOOLCHAIN: 1.95.0
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - uses: actions/setup-node@v5
-        with:
-          node-version: 22
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - name: Let root use the checkout
-        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - run: rustup component add clippy rustfmt
-      - uses: Swatinem/rust-cache@v2
-        with:
-          key: ${{ matrix.name }}
-          save-if: ${{ github.ref == 'refs/heads/main' }}
-      - run: .ci/run ${{ matrix.parts }}
+            options: --within 60m
+    uses: ./.github/workflows/verify.yml
+    with:
+      name: ${{ matrix.name }}
+      parts: ${{ matrix.parts }}
+      options: ${{ matrix.options }}
+      timeout-minutes: 90
 
   oldest-rust:
     runs-on: ubuntu-24.04

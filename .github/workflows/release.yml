@@ -11,6 +11,9 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
+  slow:
+    uses: ./.github/workflows/slow.yml
+
   packages:
     strategy:
       matrix:
@@ -48,7 +51,7 @@ jobs:
 
   # Only this job may write, and it runs no code of the repository or its dependencies.
   release:
-    needs: [ci, packages]
+    needs: [ci, slow, packages]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

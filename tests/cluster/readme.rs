@@ -12,6 +12,7 @@
 //! | Kubeflow's manifests run | `readme::the_first_example_trains`, `job_steps` |
 //! | a job resumes after a killed rank | `resuming::a_killed_ddp_script`, `launchers` |
 //! | and after a lost node or coordinator | `readme::a_job_outlives_its_coordinator` |
+//! | Trainer and Lightning need only `--auto-resume` | `auto_resume` |
 //! | a standby makes the restart warm | `warm_restarts` |
 //! | searches | `an_experiment_finds_the_best_value`, `tutorial` |
 //! | pipelines | `a_pipeline_passes_an_artifact`, `artifacts` |
@@ -29,6 +30,8 @@
 //!
 //! | promise | test |
 //! |---|---|
+//! | hangs are explained, and healthy jobs get no finding | `findings` |
+//! | runs are compared and repeated | `quick_start::the_example_of_the_readme`, `running::records` |
 //! | three coordinators tolerate a failure | `machines::a_job_trains_through_everything` |
 //! | the nodes get the user's packages | `submitting::a_node_that_shares_no_files` |
 //! | jobs run in images | `containers`, `images` |

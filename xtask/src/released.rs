@@ -16,7 +16,7 @@ use crate::scripts::{self, install_once, run};
 use crate::suite::{self, Results, Run, Selection, Tier};
 
 /// The latest release, whose data, commands and members must keep working.
-pub(crate) const RELEASED_COMMIT: &str = "d929a671";
+pub(crate) const RELEASED_COMMIT: &str = "0dc29627";
 const PROGRAM_TREE: &str = "target/released/program";
 /// Outside the checkout, so that a new checkout does not compile the dependencies again.
 const BUILD_TESTS: &str = "build --package=muster-tests --test=cluster --target-dir=../target";
@@ -85,7 +85,8 @@ pub(crate) fn run_tests(
         ("MUSTER_TEST_CACHE", cache.unwrap_or_else(|| root.join("target/test-envs").into())),
         (SOURCES_VARIABLE, root.into()),
     ];
-    let run = Run { build: BUILD_TESTS, selection: Selection::UpTo(tier), filters, variables };
+    let selection = Selection::UpTo(tier);
+    let run = Run { build: BUILD_TESTS, selection, filters, variables, budget: None };
     findings.extend(suite::run(&tree, run, results)?);
 
     if !findings.is_empty() {

@@ -3,31 +3,35 @@
 //! Unlike `cargo test`, this leaves no core idle at the end of each binary, knows each test's time,
 //! and can tell a skipped test from one that passed.
 
+mod change;
+mod coverage;
+mod deadline;
 mod disk;
 mod list;
+mod plan;
 mod process;
+mod queue;
+mod tables;
 mod times;
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
-use std::{fmt, thread};
 
+use self::change::Change;
+pub(crate) use self::deadline::{Deadline, time_before_start};
 use self::list::Test;
 pub(crate) use self::list::Tier;
+use self::plan::{Planned, Stage};
 use self::process::{Finished, Launcher, Outcome};
+use self::tables::Tables;
 use self::times::Times;
 use crate::Findings;
 use crate::skips::Skips;
 
 /// The module of the soak test, which is a part of `verify` on its own.
 const SOAK_MODULE: &str = "soak::";
-/// How long the output may be silent before it names the tests that are running.
-const SILENCE_LIMIT: Duration = Duration::from_secs(60);
 
 /// The tests that a run includes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,6 +51,13 @@ impl Selection {
     }
 }
 
+/// Limits a run to the required core, and to the further tests that end before a deadline.
+pub(crate) struct Budget {
+    pub(crate) deadline: Deadline,
+    /// The commit on which the change is based, if it was named.
+    pub(crate) base: Option<String>,
+}
+
 pub(crate) struct Run<'a> {
     /// The cargo arguments that build the tests and the programs that they start.
     pub(crate) build: &'a str,
@@ -54,6 +65,7 @@ pub(crate) struct Run<'a> {
     /// Arguments of libtest, such as parts of names and `--skip`.
     pub(crate) filters: &'a [String],
     pub(crate) variables: Vec<(&'static str, OsString)>,
+    pub(crate) budget: Option<&'a Budget>,
 }
 
 /// The results of all runs of one `verify`.
@@ -93,14 +105,27 @@ pub(crate) fn program_under_test(root: &Path, build: &str) -> Result<PathBuf, St
 pub(crate) fn run(root: &Path, run: Run<'_>, results: &mut Results) -> Result<Findings, String> {
     let build = list::build(root, run.build)?;
     let matching = list::tests(&build.test_binaries, run.filters)?;
-    let (mut tests, others): (Vec<_>, Vec<_>) =
+    let tables = Tables::committed()?;
+    // Only a run of all packages without filters knows every test.
+    if run.budget.is_some() && run.filters.is_empty() {
+        let stale = tables.stale_patterns(&matching);
+        if !stale.is_empty() {
+            return Ok(stale);
+        }
+    }
+    let (tests, others): (Vec<_>, Vec<_>) =
         matching.into_iter().partition(|test| run.selection.includes(test));
 
-    let mut times = Times::read(&root.join("target/test-times.tsv"));
-    // Slow tests start first, so that none of them runs alone at the end. Without a recorded time,
-    // the tier is the best estimate.
-    tests.sort_by_key(|test| Reverse(times.of(test).unwrap_or(test.tier.typical_time())));
-    let (alone, overlapping): (Vec<_>, Vec<_>) = tests.iter().partition(|test| test.runs_alone);
+    let times_file = root.join("target/test-times.tsv");
+    let mut times = Times::read(&times_file);
+    let plan = match run.budget {
+        Some(budget) => {
+            let change = Change::read(root, budget.base.as_deref())?;
+            plan::by_priority(&tests, &times, &tables, &change)
+        }
+        None => plan::whole(&tests, &times),
+    };
+    let deadline = run.budget.map(|budget| budget.deadline);
 
     let mut variables = run.variables;
     // Otherwise each test would ask cargo for these.
@@ -115,13 +140,19 @@ pub(crate) fn run(root: &Path, run: Run<'_>, results: &mut Results) -> Result<Fi
     let shows_all_output = run.selection == Selection::Soak
         || run.filters.iter().any(|filter| filter == "--nocapture" || filter == "--show-output");
     let mut findings = Vec::new();
-    let mut record = |test: &Test, finished: Finished| {
+    let mut completed = BTreeSet::new();
+    let mut is_core_late = false;
+    queue::run(&launcher, &plan, deadline, &mut |planned: &Planned<'_>, finished: Finished| {
+        let test = planned.test;
         let seconds = finished.time.as_secs_f64();
         println!("{:<7} {seconds:6.1} s  {test}", finished.outcome.label());
         if shows_all_output || finished.outcome == Outcome::Failed {
             println!("{}", finished.output.trim());
         }
+        is_core_late |= planned.stage == Stage::Required
+            && deadline.is_some_and(|deadline| deadline.remaining().is_zero());
         match &finished.outcome {
+            Outcome::Stopped => return,
             Outcome::Passed => results.passed += 1,
             Outcome::Failed => {
                 results.failed += 1;
@@ -132,84 +163,22 @@ pub(crate) fn run(root: &Path, run: Run<'_>, results: &mut Results) -> Result<Fi
                 results.skips.add(&test.to_string(), records);
             }
         }
+        completed.insert(test.to_string());
         times.record(test, finished.time);
-    };
-    run_queue(&launcher, &overlapping, parallelism()?, &mut record)?;
-    run_queue(&launcher, &alone, 1, &mut record)?;
+    })?;
 
-    print!("{}", times.slowest(&tests));
-    times.write()?;
+    let completed_tests = tests.iter().filter(|test| completed.contains(&test.to_string()));
+    println!("the slowest tests ({} has all times):", times_file.display());
+    print!("{}", times.slowest(completed_tests));
+    times.write(&times_file)?;
+    if deadline.is_some() {
+        print!("{}", coverage::report(&plan, &completed));
+    }
+    if is_core_late {
+        println!("warning: the required tests have ended after the deadline");
+    }
     if run.selection == Selection::UpTo(Tier::Verify) && !others.is_empty() {
         println!("{} long tests were ignored; the parts `*long-tests` run them", others.len());
     }
     Ok(findings)
-}
-
-/// Returns how many tests run at once: more than there are cores, because most of them spend their
-/// time waiting for processes.
-fn parallelism() -> Result<usize, String> {
-    let Ok(text) = std::env::var("RUST_TEST_THREADS") else {
-        return Ok(thread::available_parallelism().map_or(4, |cores| cores.get() * 2));
-    };
-    match text.parse() {
-        Ok(count) if count > 0 => Ok(count),
-        _ => Err(format!("RUST_TEST_THREADS is {text:?}; set it to a positive number")),
-    }
-}
-
-enum Event<'a> {
-    Started(&'a Test),
-    Finished(&'a Test, Finished),
-}
-
-/// Runs the tests in their order, `parallelism` at a time. Stops early if a test fails on a full
-/// disk.
-fn run_queue(
-    launcher: &Launcher,
-    tests: &[&Test],
-    parallelism: usize,
-    record: &mut impl FnMut(&Test, Finished),
-) -> Result<(), String> {
-    let next = &AtomicUsize::new(0);
-    let (sender, events) = mpsc::channel();
-
-    thread::scope(|scope| {
-        for _ in 0..parallelism {
-            let sender = sender.clone();
-            scope.spawn(move || {
-                while let Some(test) = tests.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    // The receiver outlives the threads.
-                    let _ = sender.send(Event::Started(test));
-                    let _ = sender.send(Event::Finished(test, launcher.run(test)));
-                }
-            });
-        }
-        drop(sender);
-
-        let mut running = BTreeSet::new();
-        let mut result = Ok(());
-        loop {
-            match events.recv_timeout(SILENCE_LIMIT) {
-                Ok(Event::Started(test)) => {
-                    running.insert(test.to_string());
-                }
-                Ok(Event::Finished(test, finished)) => {
-                    running.remove(&test.to_string());
-                    if finished.outcome == Outcome::Failed
-                        && let Err(error) = disk::check_free_space()
-                    {
-                        next.store(tests.len(), Ordering::Relaxed);
-                        result = Err(error);
-                    }
-                    record(test, finished);
-                }
-                Err(RecvTimeoutError::Timeout) => {
-                    for test in &running {
-                        println!("still running: {test}");
-                    }
-                }
-                Err(RecvTimeoutError::Disconnected) => return result,
-            }
-        }
-    })
 }

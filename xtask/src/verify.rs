@@ -1,12 +1,13 @@
 //! Runs the parts of the verification in order, and reports how long each took.
 
 use std::ffi::OsString;
+use std::fmt::Write as _;
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::skips::SKIPS_VARIABLE;
-use crate::suite::{self, Results, Run, Selection, Tier};
+use crate::suite::{self, Budget, Deadline, Results, Run, Selection, Tier};
 use crate::{Findings, released, sim};
 
 /// The number of waiting jobs, of 100 replicas each, under which leadership must stay stable. Runs
@@ -91,35 +92,87 @@ const PARTS: [Part; 20] = [
 const FIX_COMMANDS: [&str; 2] =
     ["clippy --workspace --all-targets --fix --allow-dirty", "fmt --all"];
 
-/// Runs the selected parts until one fails. Arguments after `--` go to the tests.
+/// The command line of `verify`.
+struct Options<'a> {
+    parts: Vec<&'static Part>,
+    /// The arguments after `--`, which go to the tests.
+    filters: &'a [String],
+    budget: Option<Budget>,
+}
+
+impl<'a> Options<'a> {
+    fn parse(arguments: &'a [String]) -> Result<Self, Findings> {
+        let (own, filters) = match arguments.iter().position(|argument| argument == "--") {
+            Some(end) => (&arguments[..end], &arguments[end + 1..]),
+            None => (arguments, &[][..]),
+        };
+        let mut names = Vec::new();
+        let mut within = None;
+        let mut base = None;
+        let mut own = own.iter().cloned();
+        while let Some(argument) = own.next() {
+            let mut value = || own.next().ok_or_else(|| vec![format!("{argument} needs a value")]);
+            match &*argument {
+                "--within" => within = Some(value()?),
+                "--since" => base = Some(value()?),
+                _ => names.push(argument),
+            }
+        }
+
+        let parts = select(&names)?;
+        let Some(within) = within else {
+            return match base {
+                Some(_) => Err(vec!["--since has an effect only with --within".into()]),
+                None => Ok(Self { parts, filters, budget: None }),
+            };
+        };
+        let is_unlimited = |part: &&Part| !matches!(part.runs, Runs::Every | Runs::Default);
+        if parts.iter().any(is_unlimited) || parts.iter().all(|part| part.runs == Runs::Every) {
+            return Err(vec!["--within limits the part `tests`, and no slower one".into()]);
+        }
+        let deadline = Deadline::parse(&within).map_err(|error| vec![error])?;
+        Ok(Self { parts, filters, budget: Some(Budget { deadline, base }) })
+    }
+}
+
+/// Runs the selected parts until one fails.
 pub(crate) fn verify(root: &Path, arguments: &[String], results: &mut Results) -> Findings {
-    let (names, filters) = match arguments.iter().position(|argument| argument == "--") {
-        Some(end) => (&arguments[..end], &arguments[end + 1..]),
-        None => (arguments, &[][..]),
-    };
-    let parts = match select(names) {
-        Ok(parts) => parts,
+    let Options { parts, filters, budget } = match Options::parse(arguments) {
+        Ok(options) => options,
         Err(findings) => return findings,
     };
+    let mut times = match suite::time_before_start() {
+        Ok(Duration::ZERO) => Vec::new(),
+        Ok(time) => vec![("preparation", time)],
+        Err(error) => return vec![error],
+    };
 
+    let mut findings = Vec::new();
     for part in &parts {
-        let findings = timed(part.name, || {
-            let outcome = match part.action {
-                Action::Cargo(line) => Ok(run(&mut cargo(root, line))),
-                Action::Tests(selection) => run_tests(root, selection, filters, results),
-                Action::ReleasedTests(tier) => released::run_tests(root, tier, filters, results),
-                Action::Benches => run_benches(root, filters, results),
-                Action::Function(check) => Ok(check(root)),
-            };
-            outcome.unwrap_or_else(|error| vec![error])
-        });
+        println!("xtask verify: {}", part.name);
+        let started = Instant::now();
+        let outcome = match part.action {
+            Action::Cargo(line) => Ok(run(&mut cargo(root, line))),
+            Action::Tests(selection) => {
+                run_tests(root, selection, filters, budget.as_ref(), results)
+            }
+            Action::ReleasedTests(tier) => released::run_tests(root, tier, filters, results),
+            Action::Benches => run_benches(root, filters, results),
+            Action::Function(check) => Ok(check(root)),
+        };
+        let time = started.elapsed();
+        println!("xtask verify: {} took {:.0} s", part.name, time.as_secs_f64());
+        times.push((part.name, time));
+        findings = outcome.unwrap_or_else(|error| vec![error]);
         if !findings.is_empty() {
-            print!("{}", results.skips.report());
-            return findings;
+            break;
         }
     }
 
-    print!("{}", results.skips.report());
+    print!("{}{}", results.skips.report(), time_table(&times));
+    if !findings.is_empty() {
+        return findings;
+    }
     let has_tests =
         parts.iter().any(|part| matches!(part.action, Action::Tests(_) | Action::ReleasedTests(_)));
     if has_tests && results.is_empty() {
@@ -133,10 +186,14 @@ fn run_tests(
     root: &Path,
     selection: Selection,
     filters: &[String],
+    budget: Option<&Budget>,
     results: &mut Results,
 ) -> Result<Findings, String> {
     let run = if selection == Selection::UpTo(Tier::Verify) {
-        Run { build: BUILD, selection, filters, variables: Vec::new() }
+        // Long tests fill the time before a deadline. Those that need the last release are skipped,
+        // because building it would take most of that time.
+        let selection = if budget.is_some() { Selection::UpTo(Tier::Long) } else { selection };
+        Run { build: BUILD, selection, filters, variables: Vec::new(), budget }
     } else {
         let mut variables = long_settings(root)?;
         // Whoever names a binary may be testing another release, or avoiding the build.
@@ -146,7 +203,7 @@ fn run_tests(
         if selection == Selection::UpTo(Tier::Long) && !names_release {
             variables.push(("MUSTER_RELEASED_OPERATOR", released::operator(root)?.into()));
         }
-        Run { build: BUILD_WORKSPACE, selection, filters, variables }
+        Run { build: BUILD_WORKSPACE, selection, filters, variables, budget: None }
     };
     suite::run(root, run, results)
 }
@@ -214,12 +271,15 @@ pub(crate) fn fix(root: &Path) -> Findings {
     FIX_COMMANDS.iter().flat_map(|line| run(&mut cargo(root, line))).collect()
 }
 
-fn timed(name: &str, check: impl FnOnce() -> Findings) -> Findings {
-    println!("xtask verify: {name}");
-    let started = Instant::now();
-    let findings = check();
-    println!("xtask verify: {name} took {:.0} s", started.elapsed().as_secs_f64());
-    findings
+/// Returns a table with the time of each part, and their sum.
+fn time_table(times: &[(&str, Duration)]) -> String {
+    let total = ("total", times.iter().map(|(_, time)| *time).sum());
+    let mut table = String::from("the time of each part:\n");
+    for (name, time) in times.iter().chain([&total]) {
+        let seconds = time.as_secs();
+        let _ = writeln!(table, "{:4} min {:2} s  {name}", seconds / 60, seconds % 60);
+    }
+    table
 }
 
 fn cargo(root: &Path, line: &str) -> Command {
@@ -275,11 +335,45 @@ mod tests {
     }
 
     #[test]
-    fn the_jobs_of_the_workflow_cover_every_default_part() {
-        let workflow = std::fs::read_to_string(crate::root().join(".github/workflows/ci.yml"));
+    fn a_deadline_is_refused_where_it_would_have_no_effect() {
+        let parse = |line: &str| {
+            let arguments = Vec::from_iter(line.split(' ').map(String::from));
+            Options::parse(&arguments).map(|options| options.budget.map(|budget| budget.base))
+        };
+        assert_eq!(parse("--within 60m"), Ok(Some(None)));
+        assert_eq!(parse("tests --since main --within 5m -- web::"), Ok(Some(Some("main".into()))));
+        assert_eq!(parse("tests"), Ok(None));
+        for line in
+            ["--within", "--within 60", "--all --within 1h", "lint --within 1h", "--since a"]
+        {
+            assert!(parse(line).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn the_table_of_times_ends_with_their_sum() {
+        let times = [("clippy", Duration::from_secs(185)), ("tests", Duration::from_secs(2400))];
+        assert_eq!(
+            time_table(&times),
+            "the time of each part:\n   3 min  5 s  clippy\n  40 min  0 s  tests\n  43 min  5 s  total\n"
+        );
+    }
+
+    fn parts_of_workflow(file: &str) -> Vec<String> {
+        let workflow = std::fs::read_to_string(crate::root().join(".github/workflows").join(file));
         let workflow = workflow.unwrap();
         let jobs = workflow.lines().filter_map(|line| line.trim().strip_prefix("parts: "));
-        let parts: Vec<&str> = jobs.flat_map(str::split_whitespace).collect();
+        let lists = jobs.filter(|parts| !parts.starts_with('$'));
+        lists.flat_map(str::split_whitespace).map(String::from).collect()
+    }
+
+    #[test]
+    fn the_jobs_of_the_workflows_cover_every_part() {
+        let mut parts = parts_of_workflow("ci.yml");
         assert_eq!(parts, names(&[]).unwrap());
+
+        parts.retain(|part| part != "tests");
+        parts.extend(parts_of_workflow("slow.yml"));
+        assert_eq!(parts, names(&["--all"]).unwrap());
     }
 }

@@ -50,14 +50,14 @@ fn check_kills(framework: &str, options: &str, faults: &str, resumed_steps: &[u3
 }
 
 #[test]
-#[ignore = "long: installs PyTorch and the libraries around it"]
+#[ignore = "verify: installs PyTorch and the libraries around it"]
 fn two_folds_of_a_trainer_end_as_without_kills() {
     let faults = "1:save:8 1:signal:11 1:commit:16 2:step:15 2:end:0";
     check_kills("transformers", "", faults, &[4, 11, 12, 20, 12, 20, 20]);
 }
 
 #[test]
-#[ignore = "long: installs PyTorch and the libraries around it"]
+#[ignore = "verify: installs PyTorch and the libraries around it"]
 fn two_folds_of_lightning_end_as_without_kills_although_the_first_is_skipped() {
     let faults = "1:save:10 1:signal:16 1:commit:24 2:step:15 2:end:0";
     check_kills("pytorch_lightning", "--env SKIP=1", faults, &[4, 16, 16, 10, 24]);

@@ -7,7 +7,7 @@ use super::{RESUMING, run};
 const FIRST_EXAMPLE: &str = include_str!("../../../examples/pytorch-ddp/pytorchjob.yaml");
 
 #[test]
-#[ignore = "long: needs root and torch"]
+#[ignore = "verify: needs root and torch"]
 fn the_first_example_trains_from_its_manifest() {
     let Some(cluster) = TeamCluster::up_with(&["pytorch/pytorch:latest"], &[]) else { return };
     cluster.write("pytorchjob.yaml", FIRST_EXAMPLE);

@@ -100,11 +100,22 @@ fn parse_reasons(output: &str) -> BTreeMap<String, String> {
     output.lines().filter_map(parse_line).collect()
 }
 
+#[derive(Clone)]
 pub(super) struct Test {
     pub(super) binary: TestBinary,
     pub(super) name: String,
     pub(super) tier: Tier,
     pub(super) runs_alone: bool,
+}
+
+#[cfg(test)]
+impl Test {
+    /// Returns a test of a binary that does not exist.
+    pub(super) fn named(label: &str, name: &str, tier: Tier) -> Self {
+        let binary =
+            TestBinary { label: label.into(), path: PathBuf::new(), package_directory: ".".into() };
+        Self { binary, name: name.into(), tier, runs_alone: false }
+    }
 }
 
 impl fmt::Display for Test {

@@ -8,6 +8,7 @@ use std::process::{Child, ExitStatus};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use super::deadline::Deadline;
 use super::list::{Test, Tier};
 use crate::skips::SKIPS_VARIABLE;
 
@@ -25,6 +26,8 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) enum Outcome {
     Passed,
     Failed,
+    /// The deadline came first, so the test has no result.
+    Stopped,
     /// The test called `skip!`, for all of its checks or for some.
     Skipped {
         records: String,
@@ -36,6 +39,7 @@ impl Outcome {
         match self {
             Self::Passed => "ok",
             Self::Failed => "FAILED",
+            Self::Stopped => "stopped",
             Self::Skipped { .. } => "skipped",
         }
     }
@@ -82,16 +86,20 @@ impl Launcher {
         Ok(Self { variables, directory, next_id: AtomicUsize::new(0) })
     }
 
-    pub(super) fn run(&self, test: &Test) -> Finished {
+    pub(super) fn run(&self, test: &Test, deadline: Option<Deadline>) -> Finished {
         let started = Instant::now();
-        let (outcome, output) = match self.run_process(test) {
+        let (outcome, output) = match self.run_process(test, deadline) {
             Ok(result) => result,
             Err(error) => (Outcome::Failed, format!("the test cannot be run: {error}")),
         };
         Finished { outcome, time: started.elapsed(), output }
     }
 
-    fn run_process(&self, test: &Test) -> io::Result<(Outcome, String)> {
+    fn run_process(
+        &self,
+        test: &Test,
+        deadline: Option<Deadline>,
+    ) -> io::Result<(Outcome, String)> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let output_path = self.directory.join(format!("{id}.output"));
         let skips_path = self.directory.join(format!("{id}.skips"));
@@ -111,15 +119,15 @@ impl Launcher {
         } else {
             command.env(SKIPS_VARIABLE, &skips_path);
         }
-        let mut child = command.spawn()?;
-        let status = if test.tier == Tier::Long {
-            Some(child.wait()?)
-        } else {
-            wait_or_kill(&mut child, TIME_LIMIT)?
-        };
+        let own_limit = if test.tier == Tier::Long { Duration::MAX } else { TIME_LIMIT };
+        let remaining = deadline.map_or(Duration::MAX, Deadline::remaining);
+        let status = wait_or_kill(&mut command.spawn()?, own_limit.min(remaining))?;
 
         let output = String::from_utf8_lossy(&fs::read(output_path)?).into_owned();
         let Some(status) = status else {
+            if remaining < own_limit {
+                return Ok((Outcome::Stopped, output));
+            }
             let reason = format!("the test was killed after {} s", TIME_LIMIT.as_secs());
             return Ok((Outcome::Failed, format!("{}\n{reason}", output.trim_end())));
         };
@@ -150,9 +158,31 @@ fn wait_or_kill(child: &mut Child, limit: Duration) -> io::Result<Option<ExitSta
         std::thread::sleep(EXIT_POLL_INTERVAL);
     }
 
+    // A killed test cannot stop its daemons.
+    let descendants = descendants(&child.id().to_string());
     child.kill()?;
     child.wait()?;
+    // Some of them may have exited since.
+    crate::command("sh")
+        .args(["-c", "kill -KILL \"$@\" 2>/dev/null", "sh"])
+        .args(descendants)
+        .status()?;
     Ok(None)
+}
+
+/// Returns the ids of the processes that a process has started, directly or indirectly.
+fn descendants(process: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    // Processes and threads may exit at any moment.
+    let Ok(threads) = fs::read_dir(format!("/proc/{process}/task")) else { return found };
+    for thread in threads.flatten() {
+        let Ok(children) = fs::read_to_string(thread.path().join("children")) else { continue };
+        for child in children.split_whitespace() {
+            found.push(child.to_owned());
+            found.extend(descendants(child));
+        }
+    }
+    found
 }
 
 #[cfg(test)]
@@ -184,5 +214,20 @@ mod tests {
         let mut failing = crate::command("false").spawn().unwrap();
         let status = wait_or_kill(&mut failing, TIME_LIMIT).unwrap();
         assert_eq!(status.unwrap().code(), Some(1));
+    }
+
+    #[test]
+    fn the_daemons_of_a_killed_test_are_killed_too() {
+        use std::io::Read as _;
+
+        let mut shell = crate::command("sh");
+        shell.args(["-c", "setsid sh -c 'sleep 600 & printf x; wait' & wait"]);
+        let mut child = shell.stdout(std::process::Stdio::piped()).spawn().unwrap();
+        let mut output = child.stdout.take().unwrap();
+        output.read_exact(&mut [0]).unwrap();
+
+        assert_eq!(wait_or_kill(&mut child, Duration::ZERO).unwrap(), None);
+        // The pipe ends only when all three processes have.
+        assert_eq!(output.read(&mut [0]).unwrap(), 0);
     }
 }
