@@ -4,15 +4,24 @@ use std::collections::BTreeMap;
 
 use muster_model::annotations::{FOLDER, MOUNTS};
 use muster_model::{AddressMount, MOUNTED_DIGESTS, MetaField, Metadata, ObjectMeta, StorageUri};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::artifact::{Artifact, Inputs};
+use crate::platform::PodSettings;
 use crate::spec::{Component, Container, Task};
 
 /// The annotation of a step that stands for its local files in the key. It replaces the digest of
 /// the step's folder, which also covers files that the step does not read.
 pub const FILES_KEY: &str = "files.muster.dev/key";
+
+/// The fields of a pod or container that say only where and how it is started.
+const IGNORED_FIELDS: [&str; 6] =
+    ["affinity", "imagePullPolicy", "imagePullSecrets", "nodeSelector", "resources", "tolerations"];
+/// The prefixes of the labels that choose a queue or a priority. Any other label can reach the
+/// program through a variable or a PodDefault.
+const IGNORED_LABEL_PREFIXES: [&str; 4] =
+    ["kueue.x-k8s.io/", "kai.scheduler/", "volcano.sh/", "priorityClassName"];
 
 /// Whether a step reads files that can change without a change of its key.
 pub(crate) fn mounts_remote_files(metadata: &Metadata) -> bool {
@@ -23,10 +32,10 @@ pub(crate) fn mounts_remote_files(metadata: &Metadata) -> bool {
 
 /// Returns the cache key of a step.
 ///
-/// The key covers the inputs with their defaults, the output definitions and the program before its
-/// placeholders are resolved. Artifacts count by id, not by content. `run_scope` is the id of the
-/// run if the step uses volumes that exist only for that run, because another run would not see
-/// what the step wrote there.
+/// The key covers the inputs with their defaults, the output definitions, the pod's settings and
+/// the program before its placeholders are resolved. Artifacts count by id, not by content.
+/// `run_scope` is the id of the run if the step uses volumes that exist only for that run, because
+/// another run would not see what the step wrote there.
 pub(crate) fn fingerprint(
     pipeline: &str,
     task: &Task,
@@ -79,6 +88,11 @@ pub(crate) fn fingerprint(
             "outputs": [values, files],
             "program": [[&container.image], &container.command, &container.args],
         });
+        // Without this entry, the key is the one under which earlier releases cached the step.
+        let further = further_settings(settings);
+        if further.iter().any(|fields| !fields.is_empty()) {
+            key["settings"] = json!(further);
+        }
         key.sort_all_objects();
         add(&key.to_string());
     } else {
@@ -93,4 +107,29 @@ pub(crate) fn fingerprint(
     }
 
     hex::encode(digest.finalize())
+}
+
+/// Returns the labels, the fields of the pod and those of the container that may change a result,
+/// except for the variables and volumes, which have their own place in the key.
+fn further_settings(settings: &PodSettings) -> [Map<String, Value>; 3] {
+    let mut labels = settings.metadata.labels().clone();
+    labels.retain(|name, _| !IGNORED_LABEL_PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
+
+    let mut pod = settings.pod.clone();
+    pod.remove("volumes");
+    remove_ignored(&mut pod);
+    if let Some(Value::Array(containers)) = pod.get_mut("initContainers") {
+        for container in containers.iter_mut().filter_map(Value::as_object_mut) {
+            remove_ignored(container);
+        }
+    }
+
+    let mut container = settings.container.clone();
+    container.remove("env");
+    remove_ignored(&mut container);
+    [labels, pod, container]
+}
+
+fn remove_ignored(fields: &mut Map<String, Value>) {
+    fields.retain(|name, _| !IGNORED_FIELDS.contains(&name.as_str()));
 }

@@ -278,7 +278,8 @@ fn prepend_entry(
 /// `None` if it may run.
 fn blocked_by_upstream(task: &Task, siblings: &Siblings<'_>) -> Option<Evaluation> {
     let ignores_failures = task.trigger_policy.strategy == TriggerStrategy::Completed;
-    let mut is_waiting = false;
+    let mut exit_tasks = task.awaited_exit_tasks.iter().filter_map(|name| siblings.get(&**name));
+    let mut is_waiting = exit_tasks.any(|exit_task| !exit_task.state.is_final());
     for name in task.upstream() {
         let state = siblings.get(name).map_or(TaskState::Skipped, |upstream| upstream.state);
         if !state.is_final() {

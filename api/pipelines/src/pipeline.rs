@@ -6,13 +6,17 @@ use serde_json::{Map, Value};
 
 use crate::expression;
 use crate::problem::{Problem, Problems};
-use crate::spec::{Component, Dag, ParameterSpec, ParameterType, PipelineSpec, Task};
+use crate::spec::{
+    Component, Dag, ParameterSpec, ParameterType, PipelineSpec, Task, TriggerStrategy,
+};
 use crate::values;
 
 /// The supported version of the pipeline spec.
 const SCHEMA_VERSION: &str = "2.1.0";
 /// The maximum nesting depth of DAGs.
 const MAX_DEPTH: usize = 50;
+/// The prefix of the name of the group that an exit task waits for.
+pub(crate) const EXIT_HANDLER_PREFIX: &str = "exit-handler-";
 
 /// A validated pipeline, with the tasks of each DAG in topological order.
 #[derive(Debug, Clone, PartialEq)]
@@ -241,15 +245,41 @@ impl Task {
         });
         self.dependent_tasks.iter().chain(parameters).chain(artifacts).map(String::as_str)
     }
+
+    /// Returns the group of which this is the exit task. The SDK lets an exit task depend on
+    /// nothing else.
+    fn exited_group(&self) -> Option<&str> {
+        let group = self.upstream().next().filter(|name| name.starts_with(EXIT_HANDLER_PREFIX))?;
+        let is_exit_task = self.trigger_policy.strategy == TriggerStrategy::Completed
+            && self.upstream().all(|name| name == group);
+        is_exit_task.then_some(group)
+    }
+}
+
+/// Makes the tasks that follow a group wait for its exit task. The SDK names only the group, because
+/// Kubeflow Pipelines runs the exit task as a part of it.
+fn await_exit_tasks(tasks: &mut BTreeMap<String, Task>) {
+    let mut exit_tasks: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (name, task) in &*tasks {
+        if let Some(group) = task.exited_group() {
+            exit_tasks.entry(group.to_owned()).or_default().push(name.clone());
+        }
+    }
+    for task in tasks.values_mut().filter(|task| task.exited_group().is_none()) {
+        let awaited = task.upstream().filter_map(|name| exit_tasks.get(name)).flatten();
+        task.awaited_exit_tasks = awaited.cloned().collect();
+    }
 }
 
 /// Sorts the tasks of a DAG topologically.
 fn sort_tasks(component: &mut Component, path: &str, problems: &mut Vec<Problem>) {
     let Some(dag) = &mut component.dag else { return };
     let Dag { tasks, order, .. } = dag;
+    await_exit_tasks(tasks);
     let mut remaining: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (name, task) in &*tasks {
-        let upstream: BTreeSet<&str> = task.upstream().collect();
+        let exit_tasks = task.awaited_exit_tasks.iter().map(String::as_str);
+        let upstream: BTreeSet<&str> = task.upstream().chain(exit_tasks).collect();
         for missing in upstream.iter().filter(|name| !tasks.contains_key(**name)) {
             let message = format!("depends on {missing}, which does not exist");
             problems.push(Problem::new(format!("{path}.dag.tasks.{name}"), message));

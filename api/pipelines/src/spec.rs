@@ -409,6 +409,10 @@ pub struct Task {
     /// How the task is retried after a failure.
     #[serde(alias = "retry_policy")]
     pub retry_policy: RetryPolicy,
+    /// The exit tasks of the groups that it depends on, computed when the pipeline is parsed. They
+    /// must have ended before it starts, with any result.
+    #[serde(skip)]
+    pub(crate) awaited_exit_tasks: Vec<String>,
 }
 
 /// Information about a task for users.

@@ -1,5 +1,6 @@
 //! Tests of whole runs with simulated steps.
 
+mod cache_keys;
 mod failures;
 mod large_loops;
 
@@ -262,6 +263,28 @@ fn exit_tasks_run_whatever_happened_and_hear_of_it() {
         serde_json::from_str(exit.inputs["parameters"]["x"].as_str().unwrap()).unwrap();
     assert_eq!(final_status["state"], "FAILED");
     assert_eq!(final_status["error"]["message"], "bad: exit code 1");
+}
+
+#[test]
+fn a_task_after_a_group_waits_for_its_exit_task() {
+    let after_group = json!({"dependentTasks": ["exit-handler-1"]});
+    let mut regardless = after_group.clone();
+    regardless["triggerPolicy"] = json!({"strategy": "ALL_UPSTREAM_TASKS_COMPLETED"});
+    let mut after_both = regardless.clone();
+    after_both["dependentTasks"] = json!(["exit-handler-1", "other"]);
+    let rounds_with = |exit_component| {
+        let root = json!({"dag": {"tasks": {
+            "announce": task("say", after_group.clone()),
+            "exit-handler-1": task("say", json!({})),
+            "other": task("say", json!({})),
+            "report": task("say", after_both.clone()),
+            "upload": task(exit_component, regardless.clone()),
+        }}});
+        play(&pipeline(&root, &json!({})), json!({})).1
+    };
+
+    assert_eq!(rounds_with("say")[1..], [vec!["upload"], vec!["announce", "report"]]);
+    assert_eq!(rounds_with("fail")[1..], [["upload"], ["report"]]);
 }
 
 #[test]

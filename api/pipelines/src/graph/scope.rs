@@ -4,12 +4,11 @@ use serde_json::Value;
 
 use super::Siblings;
 use crate::artifact::Inputs;
+use crate::pipeline::EXIT_HANDLER_PREFIX;
 use crate::spec::{RetryPolicy, Task, TriggerStrategy};
 
 /// The prefix with which the SDK names an outer value inside a group.
 pub(super) const CHANNEL_PREFIX: &str = "pipelinechannel--";
-/// The prefix of the name of the group that an exit task waits for.
-const EXIT_HANDLER_PREFIX: &str = "exit-handler-";
 /// The prefixes of the components that the SDK generates for groups. Any other DAG is a pipeline.
 const GROUP_PREFIXES: [&str; 3] = ["comp-for-loop-", "comp-condition-", "comp-exit-handler-"];
 
