@@ -6,19 +6,27 @@ use serde_json::Value;
 
 /// The endings of names that only the DNS of a Kubernetes cluster resolves.
 const SERVICE_SUFFIXES: [&str; 3] = [".svc.cluster.local", ".svc", ".kubeflow"];
+/// The prefix of the variables with which `set_debug_pause()` asks Argo to pause a pod.
+const PAUSE_PREFIX: &str = "ARGO_DEBUG_PAUSE_";
 
 /// Returns a warning for each such expectation in a compiled pipeline, which need not be valid.
 pub fn porting_warnings(pipeline: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     let executors = pipeline["deploymentSpec"]["executors"].as_object();
     for (label, executor) in executors.into_iter().flatten() {
+        let step = label.strip_prefix("exec-").unwrap_or(label);
         let lines = code_lines(executor);
         let calls = |function: &str| lines.iter().any(|line| line.contains(function));
         if calls("load_incluster_config(") && !calls("load_kube_config(") {
-            let step = label.strip_prefix("exec-").unwrap_or(label);
             warnings.push(format!(
                 "step {step:?} calls load_incluster_config(), which fails outside Kubernetes; call \
                  config.load_config() instead, with the pod annotation muster.dev/api-access: true"
+            ));
+        }
+        if lines.iter().any(|line| line.starts_with(PAUSE_PREFIX)) {
+            warnings.push(format!(
+                "step {step:?} uses set_debug_pause(), which has no effect without Argo; let the \
+                 step wait in its own code, and enter it with `muster exec`"
             ));
         }
     }
@@ -86,5 +94,15 @@ mod tests {
             });
             assert_eq!(porting_warnings(&pipeline).len(), expected, "{code}");
         }
+    }
+
+    #[test]
+    fn a_debug_pause_gets_one_warning() {
+        let env = ["ARGO_DEBUG_PAUSE_BEFORE", "ARGO_DEBUG_PAUSE_ON_ERROR"]
+            .map(|name| json!({"name": name, "value": "true"}));
+        let executors = json!({"exec-train": {"container": {"env": env}}});
+        let warnings = porting_warnings(&json!({"deploymentSpec": {"executors": executors}}));
+        let [warning] = &warnings[..] else { panic!("{warnings:?}") };
+        assert!(warning.starts_with("step \"train\" uses set_debug_pause()"), "{warning}");
     }
 }

@@ -19,6 +19,9 @@ use crate::jobs::creation;
 const STEP_LABELS: [&str; 2] = ["pipelines.muster.dev/run", "pipelines.muster.dev/task"];
 /// The annotation that holds a step's path in its run.
 const PATH_ANNOTATION: &str = "pipelines.muster.dev/path";
+/// The label and the annotation in which Kubeflow Pipelines gives a pod its run's id and name.
+const RUN_ID_LABEL: &str = "pipeline/runid";
+const RUN_NAME_ANNOTATION: &str = "pipelines.kubeflow.org/run_name";
 /// The name of the ConfigMap and the Secret whose entries, such as `MLFLOW_TRACKING_URI`, become
 /// variables of all steps.
 const MLFLOW: &str = "mlflow";
@@ -125,9 +128,10 @@ fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError>
 
     merge(&mut container, json!(step.settings.container));
     let mut template = json!({
-        "metadata": {"annotations": annotations},
+        "metadata": {"labels": {RUN_ID_LABEL: run.id}, "annotations": annotations},
         "spec": {"restartPolicy": "Never", "containers": [container]},
     });
+    template.set_annotation(RUN_NAME_ANNOTATION, run.name.as_str());
     merge(&mut template, json!({"metadata": step.settings.metadata, "spec": step.settings.pod}));
     if claims::is_claim_step(step) {
         claims::set_command(&mut template, step);

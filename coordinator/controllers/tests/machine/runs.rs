@@ -106,6 +106,17 @@ fn a_step_starts_after_the_one_whose_output_it_takes() {
 }
 
 #[test]
+fn the_pod_of_a_step_has_the_id_and_the_name_of_its_run() {
+    let mut spec = two_steps();
+    spec["displayName"] = "Nightly run".into();
+    let (member, _) = start(&spec);
+    let (_, job) = member.state.tables().jobs.iter().next().unwrap();
+    let pod = &job.gang.roles[0].pod;
+    assert_eq!(pod.labels["pipeline/runid"], "a");
+    assert_eq!(pod.annotations["pipelines.kubeflow.org/run_name"], "Nightly run");
+}
+
+#[test]
 fn no_step_runs_twice_when_the_leader_keeps_changing() {
     let (mut member, mut node) = start(&two_steps());
     while node.advance(&mut member, echo) {
