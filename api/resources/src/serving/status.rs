@@ -54,8 +54,8 @@ impl fmt::Display for Component {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ServiceStatus {
-    /// The `metadata.generation` that the status describes. While an update loads and the previous
-    /// revision serves, it is still that of the previous manifest.
+    /// The `metadata.generation` that the status describes. Until an update serves, it is still
+    /// that of the previous manifest.
     pub observed_generation: u64,
     /// The URL to which a client appends a path such as `/v1/models/NAME:predict`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -124,26 +124,30 @@ fn unused_secrets(view: &View<'_>, status: &str) -> Vec<Owned> {
 }
 
 /// A service stays ready during an update, but scripts wait for `Ready` to learn that the update
-/// has arrived. They compare generations, so `Ready` keeps its old one until then, and so does the
-/// status while there is hope.
+/// has arrived. They compare generations: KServe's SDK that of the status, and kubectl that of the
+/// condition. So both keep their old one until the update serves.
 fn set_generations(
     previous: &ServiceStatus,
     status: &mut ServiceStatus,
     conditions: &mut [Condition],
 ) {
     let current = status.observed_generation;
-    let status_of = |kind| conditions.iter().find(|it| it.kind == kind).map(|it| it.status);
-    let latest = status_of(ConditionType::LatestDeploymentReady);
-    let is_outdated = status_of(ConditionType::Ready) == Some(ConditionStatus::True)
-        && latest != Some(ConditionStatus::True);
-    if is_outdated && latest == Some(ConditionStatus::Unknown) {
-        status.observed_generation = previous.observed_generation;
+    let holds =
+        |kind| conditions.iter().any(|it| it.kind == kind && it.status == ConditionStatus::True);
+    // An earlier revision that is not ready now may recover, and must not pass for the update then.
+    let has_served = holds(ConditionType::Ready)
+        || status.components.values().any(|it| it.latest_rolledout_revision.is_some());
+    if has_served && !holds(ConditionType::LatestDeploymentReady) {
+        // Version 0.6 has held back only the generation of `Ready` after a failure.
+        let of_ready = previous.conditions.get(ConditionType::Ready);
+        let of_ready = of_ready.and_then(|ready| ready.observed_generation).unwrap_or(current);
+        status.observed_generation = previous.observed_generation.min(of_ready);
     }
     for condition in conditions {
-        condition.observed_generation = match previous.conditions.get(condition.kind) {
-            Some(old) if is_outdated && old.kind == ConditionType::Ready => old.observed_generation,
-            _ => Some(current),
-        };
+        let says_ready =
+            condition.kind == ConditionType::Ready && condition.status == ConditionStatus::True;
+        condition.observed_generation =
+            Some(if says_ready { status.observed_generation } else { current });
     }
 }
 

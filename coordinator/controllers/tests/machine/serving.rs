@@ -420,6 +420,39 @@ fn a_model_that_does_not_load_is_reported_while_the_old_one_serves() {
 }
 
 #[test]
+fn the_generation_of_an_update_is_observed_only_once_it_serves() {
+    scenario(|world| {
+        let generations = |world: &World| {
+            let status = world.status();
+            let ready = status.conditions.get(ConditionType::Ready).unwrap();
+            (status.observed_generation, ready.status, ready.observed_generation.unwrap())
+        };
+        world.roll("broken", None);
+        assert_eq!(generations(world), (1, ConditionStatus::False, 1));
+        world.roll("a", None);
+        world.roll("broken", None);
+        assert!(world.status().has_observed(3));
+        assert_eq!(generations(world), (2, ConditionStatus::True, 2));
+
+        // The old revision loses its replica, and recovers.
+        world.slow.insert("a");
+        let id =
+            muster_model::ReplicaId { job: world.jobs_of("a")[0], rank: muster_model::Rank(0) };
+        let fence = world.member.state.replica(id).unwrap().fence;
+        let reports = vec![ReplicaReport { id, fence, change: Reported::Serving(false) }];
+        let report = Body::ReportReplicas(ReportReplicas { node: world.node, reports });
+        world.member.command(report).into_result().unwrap();
+        world.run();
+        assert_eq!(generations(world), (2, ConditionStatus::Unknown, 3));
+        world.load("a");
+        assert_eq!(generations(world), (2, ConditionStatus::True, 2));
+
+        world.roll("b", None);
+        assert_eq!(generations(world), (4, ConditionStatus::True, 4));
+    });
+}
+
+#[test]
 fn replicas_follow_the_autoscaler_and_the_service_stays_ready_at_zero() {
     scenario(|world| {
         let scaled = |model| with(sklearn(model), "minReplicas", 0);
