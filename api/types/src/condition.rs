@@ -146,6 +146,7 @@ impl Conditions {
             self.0.iter_mut().find(|old| old.kind == ConditionType::Running && old.status);
         if let Some(running) = running {
             running.status = false;
+            running.message = "The job has ended.".to_owned();
             running.updated = now;
             running.transitioned = now;
         }
@@ -186,7 +187,8 @@ mod tests {
             shape(&conditions),
             [("Created", true), ("Running", false), ("Succeeded", true)]
         );
-        assert_eq!(conditions.iter().nth(1).unwrap().transitioned, Timestamp(5));
+        let running = conditions.iter().nth(1).unwrap();
+        assert_eq!((running.transitioned, &*running.message), (Timestamp(5), "The job has ended."));
     }
 
     #[test]

@@ -25,6 +25,7 @@ use muster_kinds::template_copies::{
 };
 use muster_kinds::{UnreadableStatus, nearest};
 use muster_model::annotations::{ExperimentOptions, FOLDER, JobOptions};
+use muster_model::curves::JobCurves;
 use muster_model::{JobId, Millis, ObjectKey};
 use muster_state::{Owned, State, Step};
 use muster_tuning::Search;
@@ -43,7 +44,7 @@ const COMPLETED: &str = "Completed";
 const RETRY_INTERVAL: Millis = Millis(2_000);
 /// The maximum number of trials that one step creates, so that it fits into a log entry.
 const MAX_TRIALS_PER_STEP: usize = 500;
-/// How many trials of a search from the command line may succeed before one reports the objective.
+/// How many trials of a search from the command line may lack the objective before that is noted.
 const MAX_SILENT_TRIALS: usize = 3;
 
 /// The controller of experiments.
@@ -239,7 +240,7 @@ impl Experiment<'_> {
         } else if is_used_up {
             let message = "Experiment has succeeded because max trial count has reached";
             self.finish(status, "ExperimentMaxTrialsReached", message)?;
-        } else if tally.active() == 0 && self.lacks_objective(tally) {
+        } else if tally.active() == 0 && self.has_misspelled_objective() {
             let metric = &self.spec.objective.objective_metric_name;
             let message = format!(
                 "Experiment has failed because {} trials have succeeded without ever reporting \
@@ -252,9 +253,18 @@ impl Experiment<'_> {
         Ok(())
     }
 
-    /// Whether a search from the command line seems to have the wrong name for its objective. The
-    /// trials that are running may still prove otherwise.
-    fn lacks_objective(&self, tally: &Tally) -> bool {
+    /// Whether the trials of a search from the command line report a name like the objective's in
+    /// its place. The trials that are running may still prove otherwise.
+    fn has_misspelled_objective(&self) -> bool {
+        let objective = &self.spec.objective.objective_metric_name;
+        self.lacks_objective(|curves| {
+            nearest(objective, curves.iter().map(|(name, _)| name)).is_some()
+        })
+    }
+
+    /// Whether no trial has reported the objective, although several have succeeded with curves
+    /// that `counts` accepts.
+    fn lacks_objective(&self, counts: impl Fn(&JobCurves) -> bool) -> bool {
         let name = &self.spec.objective.objective_metric_name;
         let has_reported = |key: &ObjectKey| {
             let trial = self.view.state.tables().objects.get(key);
@@ -268,21 +278,14 @@ impl Experiment<'_> {
             TrialPhase::Failed,
             TrialPhase::Killed,
         ];
-        let silent = self.trials_in(TrialPhase::MetricsUnavailable);
-        tally.unavailable >= MAX_SILENT_TRIALS
-            && silent.filter(|key| self.has_measured_instead(key, name)).count()
-                >= MAX_SILENT_TRIALS
+        let mut silent = self.trials_in(TrialPhase::MetricsUnavailable).filter(|key| {
+            let trial = self.view.state.tables().objects.get(key);
+            let curves = trial.and_then(|trial| objective_curves(self.view, &trial.uid));
+            curves.is_some_and(|curves| counts(&curves))
+        });
+        self.trials_in(TrialPhase::MetricsUnavailable).nth(MAX_SILENT_TRIALS - 1).is_some()
             && !phases.into_iter().flat_map(|phase| self.trials_in(phase)).any(has_reported)
-    }
-
-    /// Whether a trial has a curve of several points, or a value with a name like `objective`. A
-    /// program that skips an invalid combination has neither, and rightly reports nothing.
-    fn has_measured_instead(&self, trial: &ObjectKey, objective: &str) -> bool {
-        let trial = self.view.state.tables().objects.get(trial);
-        trial.and_then(|trial| objective_curves(self.view, &trial.uid)).is_some_and(|curves| {
-            curves.iter().any(|(_, curve)| curve.points.len() > 1)
-                || nearest(objective, curves.iter().map(|(name, _)| name)).is_some()
-        })
+            && silent.nth(MAX_SILENT_TRIALS - 1).is_some()
     }
 
     /// Ends an experiment that has no more trials to run. It succeeds only if it has a result.
@@ -320,7 +323,7 @@ impl Experiment<'_> {
                 status.mark_running(None, now);
                 return Ok(());
             }
-            Scaling::Up(_) if self.lacks_objective(tally) => 0,
+            Scaling::Up(_) if self.has_misspelled_objective() => 0,
             Scaling::Up(count) => count,
         };
 

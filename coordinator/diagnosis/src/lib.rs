@@ -50,6 +50,8 @@ pub struct Replica<'a> {
 pub struct Verdict {
     /// At most one of each kind.
     pub findings: Vec<Finding>,
+    /// Whether the weights of a rank are NaN or infinite.
+    pub has_not_finite_weights: bool,
     /// Whether the gang has been stuck for [`Gang::hang_after`]. The first finding then says why.
     pub must_restart: bool,
 }
@@ -70,5 +72,9 @@ pub fn judge(gang: &Gang<'_>) -> Verdict {
         setup::smaller_group(gang, &ranks),
         setup::separate_folders(&ranks),
     ];
-    Verdict { findings: findings.into_iter().flatten().collect(), must_restart }
+    Verdict {
+        findings: findings.into_iter().flatten().collect(),
+        has_not_finite_weights: ranks.all.iter().any(|it| it.signals.not_finite.is_some()),
+        must_restart,
+    }
 }

@@ -277,6 +277,7 @@ impl GangReports {
             fence: self.fence,
             absent: FindingKind::ALL.into_iter().filter(is_absent).collect(),
             findings: verdict.findings,
+            has_not_finite_weights: verdict.has_not_finite_weights,
             is_final: false,
             must_restart: verdict.must_restart && is_complete,
         })

@@ -257,6 +257,22 @@ fn a_launcher_with_a_group_of_its_own_is_no_rank() {
 }
 
 #[test]
+fn the_steps_at_which_weights_stop_being_finite_are_named() {
+    for (samples, when) in [
+        ([(Some(4), 8), (Some(4), 8)], "between optimizer steps 4 and 8"),
+        ([(None, 0), (Some(0), 1)], "before the first optimizer step"),
+        ([(None, 5), (Some(5), 6)], "by optimizer step 5"),
+    ] {
+        let mut ranks = training(2);
+        for (rank, (finite_at, found_at)) in ranks.iter_mut().zip(samples) {
+            rank.signals.not_finite = Some(NotFiniteWeights { finite_at, found_at });
+        }
+        let summary = verdict(&ranks, |_| {}).findings.remove(0).summary;
+        assert_eq!(summary, format!("the weights became NaN or infinite {when}"));
+    }
+}
+
+#[test]
 fn wrong_results_are_found_after_the_processes_have_ended() {
     let mut ranks = idle(2, 100);
     ranks[1].signals.not_finite = Some(NotFiniteWeights { finite_at: Some(4), found_at: 8 });

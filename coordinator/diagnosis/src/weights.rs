@@ -28,8 +28,10 @@ pub(crate) fn not_finite(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Finding> 
     let affected = ranks.all.iter().filter_map(|it| Some((*it, it.signals.not_finite?)));
     if let Some(found_at) = affected.clone().map(|(_, weights)| weights.found_at).min() {
         let finite_at = affected.clone().filter_map(|(_, weights)| weights.finite_at).min();
-        let when = match finite_at {
+        // The shard of one rank may be finite at the step at which that of another is not.
+        let when = match finite_at.filter(|finite_at| *finite_at < found_at) {
             Some(finite_at) => format!("between optimizer steps {finite_at} and {found_at}"),
+            None if found_at == 0 => "before the first optimizer step".to_owned(),
             None => format!("by optimizer step {found_at}"),
         };
         let facts = affected.map(|(it, _)| (it, Fact::new("has weights that are not finite")));

@@ -34,6 +34,9 @@ pub struct FindingRecord {
     since: Timestamp,
     /// A `Current` one is also past once its processes are; see [`State::findings`].
     phase: FindingPhase,
+    /// For [`FindingKind::NotFinite`]: whether the weights are affected, and not only a loss.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_about_weights: bool,
 }
 
 /// See [`crate::Body::Judge`].
@@ -45,6 +48,8 @@ pub struct Judgement {
     /// The fence of that replica, or else of the gang.
     pub fence: Fence,
     pub findings: Vec<Finding>,
+    /// Whether the weights of a rank are NaN or infinite.
+    pub has_not_finite_weights: bool,
     /// The kinds that the reports rule out. Missing reports rule out nothing.
     pub absent: Vec<FindingKind>,
     /// Whether no further reports will come.
@@ -56,6 +61,15 @@ pub struct Judgement {
 impl FindingRecord {
     fn belongs_to(&self, judgement: &Judgement) -> bool {
         self.index == judgement.index && self.fence == judgement.fence
+    }
+
+    /// Whether a judgement confirms this finding `NotFinite`, but differs about the weights.
+    fn differs_about_weights(&self, judgement: &Judgement) -> bool {
+        self.belongs_to(judgement)
+            && self.phase == FindingPhase::Current
+            && self.finding.kind == FindingKind::NotFinite
+            && judgement.findings.iter().any(|finding| finding.kind == FindingKind::NotFinite)
+            && self.is_about_weights != judgement.has_not_finite_weights
     }
 
     fn shown(&self, job: &Job, phase: FindingPhase) -> JobFinding {
@@ -80,6 +94,14 @@ impl State {
         records.filter_map(move |record| {
             let job = self.job(id)?;
             Some(record.shown(job, self.phase_of_finding(job, record)))
+        })
+    }
+
+    /// Whether the weights of a job were NaN or infinite when they were last sampled.
+    pub fn has_not_finite_weights(&self, id: JobId) -> bool {
+        let Some((job, status)) = self.job(id).zip(self.status(id)) else { return false };
+        status.findings.iter().any(|record| {
+            record.is_about_weights && self.phase_of_finding(job, record) == FindingPhase::Current
         })
     }
 
@@ -127,6 +149,8 @@ impl State {
     /// Whether a judgement may change the state. Others need not be submitted.
     pub fn is_news(&self, judgement: &Judgement) -> bool {
         let records = self.status(judgement.job).into_iter().flat_map(|status| &status.findings);
+        let changes_weights = self.meta().level.supports(Feature::FindingsOfWeights)
+            && records.clone().any(|record| record.differs_about_weights(judgement));
         let current: Vec<&Finding> = records
             .filter(|record| record.belongs_to(judgement) && record.phase == FindingPhase::Current)
             .map(|record| &record.finding)
@@ -135,6 +159,7 @@ impl State {
             current.iter().any(|old| old.kind == new.kind && old.replica == new.replica)
         };
         judgement.must_restart
+            || changes_weights
             || !judgement.findings.iter().all(is_known)
             || current.iter().any(|old| judgement.absent.contains(&old.kind))
     }
@@ -151,6 +176,11 @@ pub(crate) fn decide(draft: &mut Draft<'_>, judgement: &Judgement) -> Accepted {
     let mut records = draft.expect_status(job).findings.clone();
     for kind in FindingKind::ALL.into_iter().filter(|kind| is_running || kind.is_about_result()) {
         update(draft, &mut records, judgement, kind);
+    }
+    if draft.supports(Feature::FindingsOfWeights) {
+        for record in records.iter_mut().filter(|record| record.differs_about_weights(judgement)) {
+            record.is_about_weights = judgement.has_not_finite_weights;
+        }
     }
     let status = JobStatus { findings: records, ..draft.expect_status(job).clone() };
     draft.set_status(job, Some(status));
@@ -224,7 +254,8 @@ fn begin(
 
     let phase = FindingPhase::Current;
     let finding = finding.clone().sanitized();
-    let record = FindingRecord { finding, index, fence, since: draft.now, phase };
+    let record =
+        FindingRecord { finding, index, fence, since: draft.now, phase, is_about_weights: false };
     let shown = record.shown(job, phase);
     records.push(record);
 

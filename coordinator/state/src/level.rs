@@ -182,6 +182,8 @@ pub enum Feature {
     FailureHistory,
     /// The findings of a job, and restarts because of them.
     Findings,
+    /// Whether a finding `NotFinite` is about the weights, or only about a loss.
+    FindingsOfWeights,
     /// The number of threads that a job's processes keep.
     FixedThreads,
     /// Agents that merge what a job has written in the directories of a claim.
@@ -360,6 +362,7 @@ impl Feature {
             | Self::RunNumbers
             | Self::StepTimes
             | Self::NameReuse => Level::V0_6,
+            Self::FindingsOfWeights => Level::V0_7,
         }
     }
 
@@ -416,6 +419,7 @@ impl fmt::Display for Feature {
             Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",
             Self::Findings => "findings and hang-after",
+            Self::FindingsOfWeights => "the exclusion of trials whose weights are not finite",
             Self::FixedThreads => "a fixed number of threads",
             Self::FolderMerges => "merged copies of its folder",
             Self::GpuModels => "the selection of GPU models",

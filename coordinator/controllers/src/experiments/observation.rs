@@ -67,6 +67,14 @@ impl Experiment<'_> {
             cached.0.get_or_insert_with(|| self.manifest_warnings()).clone()
         });
 
+        if self.lacks_objective(|_| true) && !self.has_misspelled_objective() {
+            let objective = &self.spec.objective.objective_metric_name;
+            status.warnings.push(format!(
+                "several trials have succeeded, but none has reported {objective}; if that name is \
+                 wrong, stop the search, and choose one that `muster curves` shows for a trial"
+            ));
+        }
+
         let best = status.best_trial().map(|name| self.trial_key(name));
         let phases = [TrialPhase::Running, TrialPhase::Failed, TrialPhase::MetricsUnavailable];
         let oldest = phases.into_iter().filter_map(|phase| self.trials_in(phase).next());

@@ -1,8 +1,8 @@
 //! The steps that change the status of a trial.
 
 use muster_kinds::experiments::{
-    ConditionType, Match, Objective, Observation, Observed, TrialPhase, TrialSpec, TrialStatus,
-    UNAVAILABLE,
+    ConditionType, Match, Objective, Observation, Observed, StrategyKind, TrialPhase, TrialSpec,
+    TrialStatus, UNAVAILABLE,
 };
 use muster_kinds::rfc3339;
 use muster_model::{Metric, ReplicaId, ReplicaPhase, Sample, Severity, Timestamp};
@@ -47,7 +47,7 @@ pub(super) fn running(status: TrialStatus, now: Timestamp) -> Step {
 /// parallel trials.
 pub(super) fn suspended(mut status: TrialStatus, now: Timestamp) -> Step {
     let reason_and_message = ("TrialSuspended", "Trial is suspended");
-    status.conditions.set_false(ConditionType::Running, now);
+    status.conditions.set_not_running("Trial", now);
     status.conditions.set(ConditionType::Suspended, true, reason_and_message, now);
     Step { events: Vec::new(), ..step(&status, TrialPhase::Running) }
 }
@@ -67,7 +67,7 @@ fn end(
     now: Timestamp,
 ) -> Step {
     let kind = phase.condition().expect("each final phase has a condition");
-    status.conditions.set_false(ConditionType::Running, now);
+    status.conditions.set_not_running("Trial", now);
     status.conditions.remove(ConditionType::Suspended);
     status.conditions.set(kind, true, reason_and_message, now);
     status.completion_time = Some(rfc3339(now));
@@ -105,14 +105,17 @@ pub(super) fn succeeded(
     view: &View<'_>,
 ) -> Step {
     let observation = observe(&spec.objective, view);
-    let is_available = observation.has_result(&spec.objective);
-    status.observation = Some(observation);
-    let (reason, message, phase) = if is_available {
+    let (reason, message, phase) = if observation.has_result(&spec.objective) {
         ("TrialSucceeded", with_message("Trial has succeeded", job), TrialPhase::Succeeded)
+    } else if reported(&spec.objective, view).has_result(&spec.objective) {
+        // As `MetricsUnavailable`, it would count against the experiment's limit of failures.
+        let message = "Trial has no result, because its weights ended NaN or infinite".to_owned();
+        ("TrialSucceeded", message, TrialPhase::Succeeded)
     } else {
         let message = format!("Metrics are not available: {}", explain_missing(spec, view));
         ("MetricsUnavailable", message, TrialPhase::MetricsUnavailable)
     };
+    status.observation = Some(observation);
     end(status, phase, (&with_reason(reason, job), &message), view.now)
 }
 
@@ -163,8 +166,31 @@ fn with_message(message: &str, job: &Match) -> String {
     }
 }
 
-/// Extracts the metrics that an objective names.
+/// Returns the metrics by which a trial is compared.
+///
+/// The last values of a model whose weights are not finite mean nothing: the Trainer of
+/// transformers, for example, logs a loss of 0 in place of NaN. A better value that the strategy
+/// selects from before that still counts.
 pub(super) fn observe(objective: &Objective, view: &View<'_>) -> Observation {
+    let mut observation = reported(objective, view);
+    if job_of(view).is_some_and(|job| view.state.has_not_finite_weights(job)) {
+        let number = |text: &str| text.trim().parse::<f64>().ok();
+        for metric in &mut observation.metrics {
+            let selected = match objective.strategy(&metric.name) {
+                StrategyKind::Min => &metric.min,
+                StrategyKind::Max => &metric.max,
+                StrategyKind::Latest => &metric.latest,
+            };
+            if number(selected) == number(&metric.latest) {
+                UNAVAILABLE.clone_into(&mut metric.latest);
+            }
+        }
+    }
+    observation
+}
+
+/// Extracts the metrics that an objective names.
+fn reported(objective: &Objective, view: &View<'_>) -> Observation {
     let names =
         [&objective.objective_metric_name].into_iter().chain(&objective.additional_metric_names);
     let text = |sample: Option<&Sample>| {

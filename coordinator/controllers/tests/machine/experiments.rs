@@ -1,6 +1,7 @@
 //! Experiments from the first trial to the best one, on a node whose programs only report a loss.
 
 mod controls;
+mod divergence;
 
 use std::collections::BTreeSet;
 
@@ -597,21 +598,20 @@ fn a_stored_experiment_over_the_limit_of_all_trials_fails_for_good_and_keeps_its
 }
 
 #[test]
-fn a_search_from_the_command_line_ends_if_its_first_trials_never_report_the_objective() {
+fn a_search_from_the_command_line_ends_early_only_if_its_trials_report_a_similar_name() {
     let silent: Program = |_| (None, 0);
     let diverging: Program = |_| (Some("nan".into()), 0);
     let failing: Program = |_| (None, 1);
     let of_command = json!({"muster.dev/origin": muster_model::JobOrigin::COMMAND_LINE});
     let training = Some(("error", 2));
-    for (annotations, program, curve, trials) in [
-        (&of_command, silent, training, 3),
-        (&of_command, silent, Some(("Loss", 1)), 3),
-        // These may have skipped an invalid combination.
-        (&of_command, silent, Some(("epochs", 1)), 12),
-        (&of_command, silent, None, 12),
-        (&of_command, diverging, training, 12),
-        (&of_command, failing, training, 12),
-        (&json!({}), silent, training, 12),
+    for (annotations, program, curve, trials, warns) in [
+        (&of_command, silent, Some(("Loss", 1)), 3, false),
+        // This may evaluate only promising models.
+        (&of_command, silent, training, 12, true),
+        (&of_command, silent, None, 12, false),
+        (&of_command, diverging, training, 12, false),
+        (&of_command, failing, training, 12, false),
+        (&json!({}), silent, training, 12, false),
     ] {
         let mut manifest = experiment();
         let template = &mut manifest["spec"]["trialTemplate"]["trialSpec"]["spec"]["template"];
@@ -623,5 +623,7 @@ fn a_search_from_the_command_line_ends_if_its_first_trials_never_report_the_obje
         world.finish(program);
         assert_eq!(world.last_condition().0, "ExperimentFailed");
         assert_eq!(world.status()["trials"], trials, "{curve:?}");
+        let warnings = world.status()["warnings"].to_string();
+        assert_eq!(warnings.contains("none has reported loss"), warns, "{curve:?}: {warnings}");
     }
 }

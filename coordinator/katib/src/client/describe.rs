@@ -2,7 +2,7 @@
 
 use muster_controllers::Experiments;
 use muster_kinds::experiments::{
-    ExperimentStatus, Observed, Setting, TRIALS, TrialPhase, TrialStatus,
+    ExperimentStatus, Observed, Setting, TRIALS, TrialPhase, TrialStatus, UNAVAILABLE,
 };
 use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::{ObjectKey, ObjectMeta};
@@ -164,8 +164,8 @@ fn parameter(parameter: &Value) -> wire::ParameterSpec {
     }
 }
 
-/// Converts a trial. Returns `None` for a trial that ended without reporting metrics, which
-/// services do not see.
+/// Converts a trial. Returns `None` for a trial that ended without a result, which services do not
+/// see.
 fn trial(
     name: &str,
     object: &muster_state::Object,
@@ -177,9 +177,12 @@ fn trial(
 
     let metrics: Vec<wire::Metric> =
         status.metrics().iter().map(|observed| metric(observed, spec)).collect();
+    // The first metric is the objective.
+    let lacks_result = status.metrics().first().is_some_and(|it| it.latest == UNAVAILABLE);
     let condition = match TrialPhase::named(&object.phase)? {
         TrialPhase::New | TrialPhase::Refused => Condition::Created,
         TrialPhase::Running => Condition::Running,
+        TrialPhase::Succeeded if lacks_result => return None,
         TrialPhase::Succeeded => Condition::Succeeded,
         TrialPhase::Killed => Condition::Killed,
         TrialPhase::EarlyStopped if !metrics.is_empty() => Condition::Earlystopped,

@@ -341,3 +341,24 @@ fn only_a_start_before_the_last_step_of_an_unfinished_training_loses_steps() {
         leader.world.settle();
     }
 }
+
+#[test]
+fn weights_that_are_not_finite_are_told_from_a_loss_that_is_not() {
+    for (version, is_stored) in [("0.6.0", false), ("0.7.0", true)] {
+        let mut leader = Leader::with(version, &Shape::ddp(0), None);
+        let mut only_loss = leader.health(0, Fine);
+        only_loss["not_finite_loss"] = json!({"curve": "eval_loss", "points": 3});
+        let with_weights = leader.health(0, Nan);
+        for (health, expected) in
+            [(&only_loss, false), (&with_weights, is_stored), (&only_loss, false)]
+        {
+            leader.send(0, health);
+            leader.round(&[]);
+            assert_eq!(leader.findings(), [(NotFinite, Current)]);
+            assert_eq!(leader.world.state.has_not_finite_weights(leader.job), expected);
+        }
+
+        assert_eq!(leader.succeed(0, Nan), is_stored);
+        assert_eq!(leader.world.state.has_not_finite_weights(leader.job), is_stored);
+    }
+}

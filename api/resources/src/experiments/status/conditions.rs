@@ -127,10 +127,13 @@ impl Conditions {
         });
     }
 
-    /// Sets a condition to `False` if it exists, keeping its reason and message.
-    pub fn set_false(&mut self, kind: ConditionType, now: Timestamp) {
-        if let Some(Condition { reason, message, .. }) = self.get(kind).cloned() {
-            self.set(kind, false, (&reason, &message), now);
+    /// Sets `Running` to `False` if it holds, keeping its reason. `subject` begins the message.
+    pub fn set_not_running(&mut self, subject: &str, now: Timestamp) {
+        let running =
+            self.get(ConditionType::Running).filter(|it| it.status == ConditionStatus::True);
+        if let Some(Condition { reason, .. }) = running.cloned() {
+            let message = format!("{subject} is not running");
+            self.set(ConditionType::Running, false, (&reason, &message), now);
         }
     }
 

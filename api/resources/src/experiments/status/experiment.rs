@@ -150,7 +150,7 @@ impl ExperimentStatus {
             None => "Experiment is suspended".to_owned(),
             Some(reason) => format!("Experiment is suspended, and waits: {reason}"),
         };
-        self.conditions.set_false(ConditionType::Running, now);
+        self.conditions.set_not_running("Experiment", now);
         self.conditions.set(ConditionType::Suspended, true, ("ExperimentSuspended", &message), now);
         self.waiting_for = wait_reason.map(str::to_owned);
     }
@@ -181,7 +181,7 @@ impl ExperimentStatus {
     }
 
     fn end(&mut self, kind: ConditionType, reason_and_message: (&str, &str), now: Timestamp) {
-        self.conditions.set_false(ConditionType::Running, now);
+        self.conditions.set_not_running("Experiment", now);
         self.conditions.remove(ConditionType::Suspended);
         self.waiting_for = None;
         self.conditions.set(kind, true, reason_and_message, now);
