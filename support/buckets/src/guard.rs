@@ -1,7 +1,8 @@
 //! Limits the requests that a daemon makes with the settings of a namespace.
 //!
 //! These settings can name any address, and the daemon's machine may reach more than the
-//! namespace's users may. Each request is judged by the URL that is really sent.
+//! namespace's users may. Each request is judged by the URL that is really sent, also after a
+//! redirect.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -12,13 +13,16 @@ use std::time::Duration;
 use object_store::client::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse};
 use object_store::{HeaderMap, HeaderValue};
 use percent_encoding::percent_decode_str;
-use reqwest::{Certificate, Url};
+use reqwest::{Certificate, Method, Url};
 use tokio::sync::Mutex;
 
 use crate::transport::permanent;
 use crate::{IDENTITY_VARIABLE, REQUEST_TIMEOUT, settings};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_REDIRECTS: usize = 10;
+/// The headers that hold credentials.
+const CREDENTIAL_HEADERS: [&str; 2] = ["authorization", "x-amz-security-token"];
 /// The variables with which the owner of this process names its servers.
 const ENDPOINT_VARIABLES: [&str; 3] =
     ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL_STS"];
@@ -66,6 +70,10 @@ enum Refusal {
          backups or for {0}, unless its owner has named that server; add access keys"
     )]
     Unsigned(String),
+    #[error("the server redirects to an invalid address; correct AWS_ENDPOINT_URL")]
+    InvalidRedirect,
+    #[error("the server redirects more than {MAX_REDIRECTS} times; correct AWS_ENDPOINT_URL")]
+    TooManyRedirects,
 }
 
 /// The HTTP client for the bucket of a namespace.
@@ -75,6 +83,7 @@ pub(crate) struct Guard {
     author: Author,
     /// Whether the machine's identity signs the requests.
     pub(crate) uses_identity: bool,
+    /// Further headers for the namespace's own server, which may hold credentials.
     pub(crate) headers: HeaderMap,
     pub(crate) authorities: Vec<Certificate>,
     pub(crate) accepts_any_certificate: bool,
@@ -95,21 +104,57 @@ impl Guard {
         }
     }
 
+    /// Sends a request to the namespace's own server.
     pub(crate) async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let url = Url::parse(&request.uri().to_string()).map_err(permanent)?;
-        let client = self.client_for(&url).await?;
-        if !self.uses_identity || self.may_sign(&url) {
-            return client.execute(request).await;
+        let url = url_of(&request)?;
+        let client = self.client_for(&url, self.author).await?;
+        // A public bucket needs no signature.
+        let is_unsigned = self.uses_identity && !self.may_sign(&url);
+        if is_unsigned {
+            remove_credentials(&mut request);
+        }
+        for (name, value) in &self.headers {
+            request.headers_mut().entry(name).or_insert_with(|| value.clone());
         }
 
-        // A public bucket needs no signature.
-        request.headers_mut().remove("authorization");
-        request.headers_mut().remove("x-amz-security-token");
         let response = client.execute(request).await?;
-        if matches!(response.status().as_u16(), 401 | 403) {
+        if is_unsigned && matches!(response.status().as_u16(), 401 | 403) {
             return Err(permanent(Refusal::Unsigned(host_of(&url).to_owned())));
         }
         Ok(response)
+    }
+
+    /// Follows the redirects that begin with the response to a request, if that only reads.
+    pub(crate) async fn follow_redirects(
+        &self,
+        mut request: HttpRequest,
+        mut response: HttpResponse,
+    ) -> Result<HttpResponse, HttpError> {
+        if ![Method::GET, Method::HEAD].contains(request.method()) {
+            return Ok(response);
+        }
+        let mut url = url_of(&request)?;
+        let origin = url.origin();
+        let mut has_left = false;
+        for _ in 0..=MAX_REDIRECTS {
+            let Some(target) = redirect_target(&url, &response).map_err(permanent)? else {
+                return Ok(response);
+            };
+            url = target;
+            *request.uri_mut() = url.as_str().parse().map_err(permanent)?;
+            request.headers_mut().remove("host");
+
+            has_left |= url.origin() != origin;
+            response = if has_left {
+                // A server has chosen this address, so it gets neither the credentials nor the
+                // trust that the daemon's owner has.
+                remove_credentials(&mut request);
+                self.client_for(&url, Author::Other).await?.execute(request.clone()).await?
+            } else {
+                self.send(request.clone()).await?
+            };
+        }
+        Err(permanent(Refusal::TooManyRedirects))
     }
 
     fn may_sign(&self, url: &Url) -> bool {
@@ -122,7 +167,7 @@ impl Guard {
         self.author == Author::Owner || is_amazon_s3(url) || is_named
     }
 
-    async fn client_for(&self, url: &Url) -> Result<HttpClient, HttpError> {
+    async fn client_for(&self, url: &Url, author: Author) -> Result<HttpClient, HttpError> {
         let origin = url.origin().ascii_serialization();
         let mut clients = self.clients.lock().await;
         if let Some(client) = clients.get(&origin) {
@@ -132,7 +177,7 @@ impl Guard {
         let host = host_of(url);
         let found = tokio::net::lookup_host((host, 0)).await;
         let mut addresses: Vec<SocketAddr> = found.into_iter().flatten().collect();
-        let reach = |address| self.rules.reach(host, address, self.author);
+        let reach = |address| self.rules.reach(host, address, author);
         let strictest = if addresses.is_empty() {
             // Only a proxy can resolve the name, so it may be private.
             reach(Ipv4Addr::UNSPECIFIED.into())
@@ -155,7 +200,7 @@ impl Guard {
 
     /// Builds a client that dials only the checked addresses, and follows no redirect.
     fn connect(&self, host: &str, addresses: &[SocketAddr]) -> reqwest::Result<reqwest::Client> {
-        let mut headers = self.headers.clone();
+        let mut headers = HeaderMap::new();
         // The coordinator's APIs do not trust requests of proxies for coming from its own user.
         headers.insert("via", HeaderValue::from_static("1.1 muster"));
         reqwest::Client::builder()
@@ -170,6 +215,27 @@ impl Guard {
             .http1_only()
             .build()
     }
+}
+
+fn url_of(request: &HttpRequest) -> Result<Url, HttpError> {
+    Url::parse(&request.uri().to_string()).map_err(permanent)
+}
+
+fn remove_credentials(request: &mut HttpRequest) {
+    for name in CREDENTIAL_HEADERS {
+        request.headers_mut().remove(name);
+    }
+}
+
+/// Returns the address to which the response to a request for `url` redirects, if it does.
+fn redirect_target(url: &Url, response: &HttpResponse) -> Result<Option<Url>, Refusal> {
+    if !matches!(response.status().as_u16(), 301..=303 | 307 | 308) {
+        return Ok(None);
+    }
+    let Some(location) = response.headers().get("location") else { return Ok(None) };
+    let target = location.to_str().ok().and_then(|location| url.join(location).ok());
+    let target = target.filter(|target| ["http", "https"].contains(&target.scheme()));
+    target.map(Some).ok_or(Refusal::InvalidRedirect)
 }
 
 fn host_of(url: &Url) -> &str {

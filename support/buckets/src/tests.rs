@@ -1,5 +1,7 @@
 //! The client against a server that does what real ones do.
 
+mod redirects;
+
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{IpAddr, TcpListener};
 use std::sync::{Arc, OnceLock};
@@ -230,15 +232,6 @@ async fn a_namespace_reaches_a_private_address_only_if_it_is_an_s3_server() {
         response("200 OK", 0, "")
     });
     assert!(look_up(&storage, "s3://team/a", Reach::OnlyStorage, Author::Other).await.unwrap());
-}
-
-#[tokio::test]
-async fn the_server_of_a_namespace_cannot_redirect_the_daemon() {
-    let other = Server::start(|_| response("200 OK", 0, ""));
-    let redirect = format!("307 Temporary Redirect\r\nLocation: {}/status", other.url);
-    let server = Server::start(move |_| response(&redirect, 0, ""));
-    assert!(look_up(&server, "s3://team/a", Reach::Allowed, Author::Other).await.is_err());
-    assert_eq!(other.requests.lock().len(), 0);
 }
 
 #[tokio::test]

@@ -81,7 +81,11 @@ impl HttpService for Transport {
         let mut response = self.send(request.clone()).await?;
         if !knew_region && let Some(region) = self.other_region(&response) {
             self.bucket.actual_region.get_or_init(|| region);
-            response = self.send(request).await?;
+            response = self.send(request.clone()).await?;
+        }
+        // The other clients follow redirects by themselves.
+        if let Some(guard) = &self.bucket.guard {
+            response = guard.follow_redirects(request, response).await?;
         }
         if is_listing {
             let is_refused = matches!(response.status().as_u16(), 401 | 403 | 404);
