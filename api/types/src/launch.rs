@@ -81,6 +81,9 @@ pub struct LaunchSpec {
     pub job_uid: Uid,
     /// The job's kind, namespace and name.
     pub job: JobKey,
+    /// The number of the job's run. `None` if the coordinator is older than 0.7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<crate::RunNumber>,
     /// The replica's full name: `<job>-<role>-<index>`.
     pub name: String,
     /// The short name, which prefixes log lines: `<role>-<index>`.

@@ -214,6 +214,9 @@ pub struct TrainingOrder {
     /// Whether the gang is being stopped because one of its replicas has failed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_after_failure: bool,
+    /// Whether the gang is being stopped because the user has pressed Ctrl-C.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_interrupted: bool,
 }
 
 /// When a running job reaches its time limit.

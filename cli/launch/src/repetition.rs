@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use muster_model::annotations::{
-    AFTER, JobOptions, KEEP_SUSPENDED, METRICS_COLLECTOR, MOUNTS, PACKAGES, PROTECT_ORIGINAL,
-    RESUME, SUBMIT_DIR,
+    AFTER, INTERRUPTED, JobOptions, KEEP_SUSPENDED, METRICS_COLLECTOR, MOUNTS, PACKAGES,
+    PROTECT_ORIGINAL, RESUME, SUBMIT_DIR,
 };
 use muster_model::run_record::{Code, RunRecord, SoftwareSource, THREADS_VARIABLE, is_own_secret};
 use muster_model::run_summary::REPEATS;
@@ -24,8 +24,13 @@ use crate::paths::make_relative;
 use crate::variables;
 
 /// The annotations that are about one job, and not about what it runs.
-const JOB_ANNOTATIONS: [&str; 4] =
-    [AFTER, RESUME, KEEP_SUSPENDED, "kubectl.kubernetes.io/last-applied-configuration"];
+const JOB_ANNOTATIONS: [&str; 5] = [
+    AFTER,
+    INTERRUPTED,
+    RESUME,
+    KEEP_SUSPENDED,
+    "kubectl.kubernetes.io/last-applied-configuration",
+];
 
 /// A job that repeats a run. It has neither a name nor its folder yet.
 #[derive(Debug)]

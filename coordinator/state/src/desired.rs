@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::ArrayIndexes;
-use muster_model::annotations::ARRAY;
+use muster_model::annotations::{ARRAY, INTERRUPTED};
 use muster_model::steps::RESTART_ATTEMPT;
 use muster_model::{
     AfterStop, EnvTemplate, Fence, GangSpec, OutputsSource, Rank, Recovery, StoreAccess, Template,
     VolumeSource, Watcher,
 };
 use muster_model::{
-    GangPhase, GenerationContext, JobDeadline, JobId, LaunchSpec, Millis, NodeId, ReplicaId,
-    ReplicaPhase, Timestamp, TrainingOrder,
+    GangPhase, GenerationContext, JobDeadline, JobId, LaunchSpec, Millis, NodeId, ObjectMeta,
+    ReplicaId, ReplicaPhase, Timestamp, TrainingOrder,
 };
 
 use crate::array::{IndexPhase, IndexStop};
@@ -87,6 +87,10 @@ impl State {
                 let order = self.training_order(id.job).unwrap_or_default();
                 Some(TrainingOrder { signal_lead: Some(lead), ..order })
             }
+            (Order::Stop { .. }, None) if self.is_interrupted(id.job) => {
+                let order = self.training_order(id.job).unwrap_or_default();
+                Some(TrainingOrder { is_interrupted: true, ..order })
+            }
             (Order::Run(_) | Order::Stop { .. }, _) => self.training_order(id.job),
             (Order::Prepare(_) | Order::Clear, _) => None,
         };
@@ -98,6 +102,15 @@ impl State {
         let training = training
             .map(|order| Box::new(TrainingOrder { recovery, deadline, is_after_failure, ..order }));
         Some((replica.node, ReplicaOrder { id, fence: replica.fence, order, training }))
+    }
+
+    /// Whether Ctrl-C has caused the job's current suspension, and not an earlier one.
+    fn is_interrupted(&self, id: JobId) -> bool {
+        let Some(job) = self.job(id).filter(|job| job.gang.run_policy.suspend) else {
+            return false;
+        };
+        let generation = job.spec_generation.to_string();
+        job.manifest().is_ok_and(|manifest| manifest.annotation(INTERRUPTED) == Some(&generation))
     }
 
     /// Returns the deadline of a running gang that asks for a signal before it.
@@ -392,6 +405,7 @@ impl State {
         let holds_store =
             id.rank == Rank(0) && spec.rendezvous == muster_model::Rendezvous::TorchStore;
         LaunchSpec {
+            run: Some(job.run_number()),
             id,
             fence: replica.fence,
             job_uid: job.uid.clone(),

@@ -282,6 +282,19 @@ impl Children {
         }
     }
 
+    /// Makes [`terminate`](Self::terminate) send SIGINT to the programs of the main container that
+    /// SIGTERM would kill. Those that still run at `terminate_at` get SIGTERM then.
+    pub(super) fn prefer_interrupt(&mut self, terminate_at: Instant) {
+        let all = self.list();
+        let commands = self.started.iter().filter(|(_, (role, container))| {
+            *role == ChildKind::Main
+                && self.stop_signals.get(container).is_none_or(|signal| *signal == Signal::TERM)
+        });
+        let programs =
+            commands.flat_map(|(pid, _)| recipients::of_interrupt(&all, *pid, &self.ranks));
+        self.terminations.prefer_interrupt(programs.collect(), terminate_at);
+    }
+
     /// Sends the container's stop signal (SIGTERM by default) to the process groups of started
     /// processes whose role matches `wanted`, and to the ranks that those have launched.
     pub(super) fn terminate(&mut self, wanted: impl Fn(ChildKind) -> bool) {
@@ -295,7 +308,9 @@ impl Children {
             // A shell exits on the signal at once.
             let command = members.iter().find(|member| member.pid.as_raw_pid() == *pid);
             if *role == ChildKind::Main && command.is_some_and(inspection::is_shell) {
-                let programs = Recipients::of(&all, *pid, &self.ranks, signal).programs;
+                let mut programs = Recipients::of(&all, *pid, &self.ranks, signal).programs;
+                programs
+                    .extend(members.iter().filter(|member| self.terminations.interrupts(member)));
                 self.saving.insert(*pid, Saving { programs, is_command_signalled: true });
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rustix::process::Signal;
 
-use crate::machine::inspection::{handles, is_shell, is_uv};
+use crate::machine::inspection::{handles, ignores, is_shell, is_uv};
 use crate::machine::processes::{self, Process};
 use crate::ranks::Ranks;
 
@@ -15,6 +15,21 @@ const TERMINATING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal
 /// made for their ranks. Workers of data loaders are left out. `all` lists parents first.
 pub(super) fn of_command(all: &[Process], group: i32, ranks: &Ranks) -> Vec<Process> {
     through_launchers(all, group, ranks, |_| true)
+}
+
+/// Returns the processes of a command that get SIGINT after Ctrl-C, in place of SIGTERM.
+///
+/// There are none if one of its programs handles SIGTERM, because an interrupted parent may kill
+/// that program while it saves. A shell would go on to its next command.
+pub(super) fn of_interrupt(all: &[Process], group: i32, ranks: &Ranks) -> Vec<Process> {
+    if !Recipients::of(all, group, ranks, Signal::TERM).programs.is_empty() {
+        return Vec::new();
+    }
+    let mut members = of_command(all, group, ranks);
+    members.retain(|process| {
+        !is_shell(process) && !handles(process, Signal::TERM) && !ignores(process, Signal::INT)
+    });
+    members
 }
 
 fn through_launchers(

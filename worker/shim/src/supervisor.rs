@@ -62,6 +62,7 @@ use crate::keeper::KeeperLink;
 use crate::lease::{LeaseAction, LeaseTimer};
 use crate::leases::CacheLeases;
 use crate::log_error;
+use crate::machine::cgroup::InheritedKills;
 use crate::machine::inspection::TorchUse;
 use crate::machine::processes;
 use crate::mounts::Namespaces;
@@ -127,6 +128,8 @@ pub(super) struct Supervisor {
     health: health::HealthReporter,
     /// See [`muster_model::TrainingOrder::is_after_failure`].
     is_after_failure: bool,
+    /// See [`muster_model::TrainingOrder::is_interrupted`].
+    is_interrupted: bool,
     /// The last rank behind a launcher whose failure was noticed.
     failed_rank: Option<processes::Process>,
     stuck_ranks: Option<stuck_ranks::StuckRanks>,
@@ -176,6 +179,7 @@ pub(super) struct Supervisor {
     early_start: Option<GenerationContext>,
     /// How many processes of a notebook were reported as killed for lack of memory.
     reported_oom_kills: u64,
+    inherited_kills: Option<InheritedKills>,
     /// Set until the warning about it has been sent.
     substitute_directory: Option<SubstituteDirectory>,
 }
@@ -202,6 +206,7 @@ impl Supervisor {
             training: Training::of_launch(&parts.launch.spec, &parts.launch.node.address),
             health: health::HealthReporter::default(),
             is_after_failure: false,
+            is_interrupted: false,
             failed_rank: None,
             stuck_ranks: None,
             watch: if parts.launch.is_standby { None } else { Watch::new(&parts.launch.spec) },
@@ -245,6 +250,7 @@ impl Supervisor {
             interpreters: None,
             early_start: None,
             reported_oom_kills: 0,
+            inherited_kills: InheritedKills::start(),
             substitute_directory: None,
         }
     }
@@ -503,6 +509,7 @@ impl Supervisor {
                     self.follow_job_deadline(deadline);
                 }
                 self.is_after_failure = order.is_after_failure;
+                self.is_interrupted = order.is_interrupted;
                 self.shutdown.handle(Event::SignalLead(order.signal_lead), Instant::now());
                 self.training.trainers.apply_order(*order);
             }

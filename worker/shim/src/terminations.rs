@@ -4,6 +4,8 @@
 //! responsible for the children that it starts afterwards, until it exits. `tee` in `python
 //! train.py | tee log` gets it last, because a program whose output pipe is broken would not save
 //! either. So does a launcher; see [`deferred`].
+//!
+//! After Ctrl-C, some processes get SIGINT instead, all at once as in a terminal.
 
 mod deferred;
 
@@ -32,9 +34,30 @@ pub(super) struct Terminations {
     next_check: Option<Instant>,
     /// The signals that count as sent, but still wait.
     deferred: Vec<Deferred>,
+    interruption: Option<Interruption>,
+}
+
+/// The processes that get SIGINT first.
+#[derive(Debug)]
+struct Interruption {
+    processes: Vec<Process>,
+    /// When those that are left get SIGTERM.
+    terminate_at: Instant,
 }
 
 impl Terminations {
+    /// Makes [`send`](Self::send) give SIGINT to these processes. SIGTERM follows at
+    /// `terminate_at`.
+    pub(super) fn prefer_interrupt(&mut self, processes: Vec<Process>, terminate_at: Instant) {
+        self.interruption = Some(Interruption { processes, terminate_at });
+    }
+
+    /// Whether a process gets SIGINT first.
+    pub(super) fn interrupts(&self, process: &Process) -> bool {
+        let mut interrupted = self.interruption.iter().flat_map(|it| &it.processes);
+        interrupted.any(|other| other.pid == process.pid)
+    }
+
     /// Sends the signal that `wanted` returns to each process of the replica that has not been
     /// signalled yet. `all` lists those processes, parents first.
     pub(super) fn send(
@@ -49,6 +72,7 @@ impl Terminations {
                 wanted(other).is_some() || self.signalled.contains(&other.pid.as_raw_pid())
             };
             if !self.signalled.contains(&pid)
+                && !self.interrupts(process)
                 && let Some(signal) = wanted(process)
                 && let Some(deferred) =
                     Deferred::plan(*process, signal, all, ranks, &self.deferred, gets_signal)
@@ -70,6 +94,7 @@ impl Terminations {
                 self.next_check.get_or_insert_with(|| Instant::now() + DRAIN_TIMEOUT);
             } else {
                 self.signalled.insert(pid);
+                let signal = if self.interrupts(process) { Signal::INT } else { signal };
                 let _ = kill_process(process.pid, signal);
             }
         }
@@ -83,15 +108,22 @@ impl Terminations {
     /// Returns when [`poll`](Self::poll) must be called next.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let deferred = self.deferred.first().map(|_| Instant::now() + DEFERRED_POLL_INTERVAL);
-        self.next_check.into_iter().chain(deferred).min()
+        let interrupted = self.interruption.as_ref().map(|it| it.terminate_at);
+        [self.next_check, deferred, interrupted].into_iter().flatten().min()
     }
 
-    /// Sends the deferred signals that are due, and SIGTERM to readers that did not exit at the end
-    /// of their input.
+    /// Sends the deferred signals that are due, and SIGTERM to the processes that did not exit
+    /// after SIGINT or at the end of their input.
     pub(super) fn poll(&mut self, ranks: &Ranks) {
         self.deferred.retain_mut(|deferred| !deferred.poll(ranks));
 
         let now = Instant::now();
+        if let Some(overdue) = self.interruption.take_if(|it| now >= it.terminate_at) {
+            for process in overdue.processes.iter().filter(|process| process.is_alive()) {
+                let _ = kill_process(process.pid, Signal::TERM);
+            }
+        }
+
         if self.next_check.is_none_or(|at| now < at) {
             return;
         }

@@ -383,6 +383,13 @@ keys! {
             [continues](runs.md#continuing-a-run) a job that has ended, from its checkpoints. The \
             same update may change the whole `spec` of an ended or suspended job.",
     }
+    INTERRUPTED = "muster.dev/interrupted" {
+        scopes: &[Scope::Job],
+        value_type: ValueType::Text,
+        default: "",
+        description: "Set by `muster run`: the `metadata.generation` in which \
+            [Ctrl-C](training/running.md#signals) suspended the job.",
+    }
     AFTER = "muster.dev/after" {
         scopes: &[Scope::Job],
         value_type: ValueType::List("jobs"),
@@ -624,6 +631,13 @@ keys! {
         description: "Each node has [its own \
             directory](cluster/storage.md#a-directory-on-each-node) of the claim, as for a cache, \
             and work that mounts it runs on any node.",
+    }
+    HOST_NAME = "muster.dev/host-name" {
+        scopes: &[Scope::NodeLabel],
+        value_type: ValueType::Text,
+        default: "",
+        description: "The agent sets it if the host has been renamed. Selectors of \
+            `kubernetes.io/hostname` also match it.",
     }
     SHARED_CLAIMS = "muster.dev/shared-claims" {
         scopes: &[Scope::NodeLabel],

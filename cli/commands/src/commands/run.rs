@@ -290,7 +290,9 @@ async fn submit_and_follow(
         return Ok(ExitCode::SUCCESS);
     }
 
-    let ended = follow(reconnect, &jobs, args, interrupts.clone()).await?;
+    let mut client = client.clone();
+    let ended = follow(reconnect, &mut client, &jobs, args, interrupts.clone()).await?;
+    let client = &client;
     for (job, ended) in jobs.iter().zip(&ended) {
         let is_interrupted = matches!(ended, Ended::Interrupted);
         if is_interrupted || matches!(origin, Origin::Files(Source::Program)) {
@@ -485,8 +487,10 @@ async fn attach(
     Ok(Some(jobs))
 }
 
+/// Follows jobs until they have ended. Replaces `client` with the one that was last connected.
 async fn follow(
     reconnect: &Reconnect,
+    client: &mut Client,
     jobs: &[api::Ref],
     args: &Run,
     interrupts: Interrupts,
@@ -521,7 +525,7 @@ async fn follow(
         let (position, result) = joined.map_err(|error| {
             Failure::unreachable(ErrorCode::UNEXPECTED_MESSAGE, error.to_string())
         })?;
-        ended[position] = result?;
+        (ended[position], *client) = result?;
     }
 }
 

@@ -128,11 +128,13 @@ impl Follower {
         Self { deletes_job, ..self }
     }
 
-    pub(crate) async fn run(mut self, reconnect: &Reconnect) -> Result<Ended, Failure> {
+    /// Returns how the job has ended, and the client that saw it. A daemon that was started again
+    /// meanwhile may have another address than the one that accepted the job.
+    pub(crate) async fn run(mut self, reconnect: &Reconnect) -> Result<(Ended, Client), Failure> {
         let mut client = reconnect.client().await?;
         loop {
             match self.watch(&client).await {
-                Ok(ended) => return Ok(ended),
+                Ok(ended) => return Ok((ended, client)),
                 Err(WatchError::Failure(failure)) => return Err(failure),
                 Err(WatchError::Connection(error)) => {
                     let text = format!("{}{error}; the ranks keep running, retrying", self.prefix);
@@ -393,8 +395,9 @@ impl Follower {
         self.status_bar.lock().await.print_message(&format!(
             "\nsuspending {name}; {hint}. Press Ctrl-C again to exit without waiting."
         ));
-        let set = suspension::set(client, &self.job.namespace, &target, true).await;
-        set.map(|_| ()).map_err(WatchError::Failure)
+        suspension::interrupt(client, &self.job.namespace, &target)
+            .await
+            .map_err(WatchError::Failure)
     }
 
     /// Returns the job's outcome once its gang is released and, unless it was interrupted, its logs

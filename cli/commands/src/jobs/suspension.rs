@@ -2,7 +2,8 @@
 
 use muster_client::Client;
 use muster_kinds::Resource;
-use muster_model::ErrorCode;
+use muster_model::annotations::INTERRUPTED;
+use muster_model::{ErrorCode, ObjectMeta};
 use serde_json::Value;
 
 use crate::cluster::edit::edit;
@@ -16,18 +17,35 @@ pub(crate) async fn set(
     target: &Target,
     suspend: bool,
 ) -> Result<bool, Failure> {
+    edit(client, namespace, target, |job| apply(job, target, suspend)).await
+}
+
+/// Suspends a job after Ctrl-C, so that its programs can get SIGINT.
+pub(crate) async fn interrupt(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+) -> Result<(), Failure> {
     let change = |job: &mut Value| {
-        let resource = Resource::of_manifest(job).ok();
-        let name = if suspend { "suspend" } else { "resume" };
-        match resource.and_then(|resource| resource.action(name)) {
-            Some(action) => Ok(action.apply(job, None)),
-            None if suspend => {
-                let kind = job["kind"].as_str().unwrap_or_default();
-                let message = format!("{kind} {} cannot be suspended", target.name);
-                Err(Failure::refused(ErrorCode::IMMUTABLE_FIELD, message))
-            }
-            None => Ok(false),
+        // The suspension changes the spec, and so starts the next generation.
+        if let Some(generation) = job.generation() {
+            job.set_annotation(INTERRUPTED, (generation + 1).to_string());
         }
+        apply(job, target, true)
     };
-    edit(client, namespace, target, change).await
+    edit(client, namespace, target, change).await.map(|_| ())
+}
+
+fn apply(job: &mut Value, target: &Target, suspend: bool) -> Result<bool, Failure> {
+    let resource = Resource::of_manifest(job).ok();
+    let name = if suspend { "suspend" } else { "resume" };
+    match resource.and_then(|resource| resource.action(name)) {
+        Some(action) => Ok(action.apply(job, None)),
+        None if suspend => {
+            let kind = job["kind"].as_str().unwrap_or_default();
+            let message = format!("{kind} {} cannot be suspended", target.name);
+            Err(Failure::refused(ErrorCode::IMMUTABLE_FIELD, message))
+        }
+        None => Ok(false),
+    }
 }

@@ -169,6 +169,7 @@ impl Training {
             deadline: None,
             current: None,
             is_after_failure: false,
+            is_interrupted: false,
         }
     }
 

@@ -55,6 +55,7 @@ pub(crate) fn replica(job: &Uid, main: ContainerSpec) -> LaunchSpec {
         id: ReplicaId { job: JobId(1), rank: Rank(1) },
         fence: Fence { attempt: Attempt(1), generation: Generation(1) },
         job_uid: job.clone(),
+        run: None,
         job: JobKey {
             namespace: Namespace::default_namespace(),
             kind: JobKind("PyTorchJob".into()),

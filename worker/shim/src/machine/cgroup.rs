@@ -65,8 +65,35 @@ pub fn memory_events(pid: i32) -> Option<PathBuf> {
     let mounts = mounts::of(pid);
     let v1 = mounts.iter().find(|mount| mount.controls("memory"));
     let v1 = v1.map(|mount| mount.own().join("memory.oom_control"));
-    let v2 = || Some(mounts.iter().find(|mount| mount.is_v2())?.own().join("memory.events"));
+    // A group without the memory controller is counted in the nearest one that has it.
+    let v2 = || {
+        let own = mounts.iter().find(|mount| mount.is_v2())?.own();
+        own.ancestors().map(|group| group.join("memory.events")).find(|file| file.exists())
+    };
     v1.or_else(v2)
+}
+
+/// The out-of-memory kills in the group of this process, such as that of a Slurm job or of a
+/// container. Its limit also applies to replicas that have no memory group of their own.
+#[derive(Debug)]
+pub struct InheritedKills {
+    file: PathBuf,
+    at_start: u64,
+}
+
+impl InheritedKills {
+    /// Starts to count. Returns `None` if the kernel does not.
+    pub fn start() -> Option<Self> {
+        let file = memory_events(rustix::process::getpid().as_raw_pid())?;
+        let at_start = oom_kills(&fs::read_to_string(&file).ok()?)?;
+        Some(Self { file, at_start })
+    }
+
+    /// Whether a process has been killed since the start. It may not be one of this replica.
+    pub fn has_grown(&self) -> bool {
+        let now = fs::read_to_string(&self.file).ok().and_then(|text| oom_kills(&text));
+        now.is_some_and(|kills| kills > self.at_start)
+    }
 }
 
 /// The control groups of one agent.

@@ -400,6 +400,8 @@ impl Supervisor {
     }
 
     fn start_all(&mut self, context: &GenerationContext) -> Result<(), Failure> {
+        // A standby has waited while the previous generation ran.
+        self.inherited_kills = crate::machine::cgroup::InheritedKills::start();
         self.start_store(context)?;
         self.write_generation_files(context)?;
         self.resolve_patterns()?;

@@ -12,6 +12,7 @@ use super::{Phase, Supervisor};
 use crate::children::{ChildKind, ExitedChild};
 use crate::failure::Failure;
 use crate::log_error;
+use crate::machine::cgroup::InheritedKills;
 use crate::protocol::{Report, Stage};
 use crate::record::{self, ExitRecord, MOUNTS_DIR};
 use crate::signals::Received;
@@ -146,21 +147,27 @@ impl Supervisor {
         if status.is_success() || self.shutdown.is_forced() {
             return status;
         }
-        let kills = self.launch.groups.oom_kills(container);
-        if kills == 0 {
-            return status;
+        // 137: a shell whose child was killed.
+        let was_killed = matches!(status, ExitStatus::Signal(9) | ExitStatus::Code(137));
+        if was_killed && self.has_run_out_of_memory(container) {
+            return ExitStatus::OutOfMemory;
         }
-        match status {
-            // 137: a shell whose child was killed.
-            ExitStatus::Signal(9) | ExitStatus::Code(137) => ExitStatus::OutOfMemory,
-            other => {
-                let origin = self.launch.spec.role.pod.options().origin();
-                self.control.notice(format!(
-                    "{kills} processes{} were killed by the kernel because memory ran out",
-                    origin.container_phrase("of", &self.container(container).spec.name)
-                ));
-                other
-            }
+        let kills = self.launch.groups.oom_kills(container);
+        if kills > 0 {
+            let origin = self.launch.spec.role.pod.options().origin();
+            self.control.notice(format!(
+                "{kills} processes{} were killed by the kernel because memory ran out",
+                origin.container_phrase("of", &self.container(container).spec.name)
+            ));
+        }
+        status
+    }
+
+    /// Whether a lack of memory explains a SIGKILL in a container.
+    pub(super) fn has_run_out_of_memory(&self, container: usize) -> bool {
+        match self.launch.groups.counted_oom_kills(container) {
+            Some(kills) => kills > 0,
+            None => self.inherited_kills.as_ref().is_some_and(InheritedKills::has_grown),
         }
     }
 
@@ -204,6 +211,14 @@ impl Supervisor {
             }
             Some(Action::Terminate { is_first }) => {
                 self.dismiss_interpreters();
+                if self.is_interrupted
+                    && is_first
+                    && let Some(kill_at) = self.shutdown.kill_at()
+                {
+                    let now = Instant::now();
+                    self.children
+                        .prefer_interrupt(now + kill_at.saturating_duration_since(now) / 2);
+                }
                 self.send_sigterm(|_| true, is_first);
                 if is_unstarted && self.all_started_exited() {
                     self.kill();

@@ -12,6 +12,7 @@ pub(crate) fn spec() -> LaunchSpec {
         id: ReplicaId { job: JobId(7), rank: Rank(2) },
         fence: Fence { attempt: Attempt(2), generation: Generation(3) },
         job_uid: Uid("0b7e".into()),
+        run: None,
         job: JobKey {
             namespace: Namespace::default_namespace(),
             kind: JobKind("PyTorchJob".into()),

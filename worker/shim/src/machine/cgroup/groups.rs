@@ -42,8 +42,7 @@ impl Limits {
     }
 
     /// Whether a group is needed in this tree. Joining a v1 group makes the kernel synchronize with
-    /// every CPU, so one is created only to enforce a limit. As a result, v1 cannot report that a
-    /// program without a memory limit was killed because the host ran out of memory.
+    /// every CPU, so one is created only to enforce a limit.
     fn needs_group(self, kind: TreeKind) -> bool {
         match kind {
             TreeKind::Unified { .. } | TreeKind::Freezer => true,
@@ -197,6 +196,11 @@ impl Groups {
 
     /// Returns how many processes of a container the OOM killer has killed.
     pub fn oom_kills(&self, index: usize) -> u64 {
+        self.counted_oom_kills(index).unwrap_or(0)
+    }
+
+    /// Like [`Self::oom_kills`]. Returns `None` if the container has no memory group.
+    pub fn counted_oom_kills(&self, index: usize) -> Option<u64> {
         let count = |tree: &Tree| {
             let dir = container_dir(&tree.dir, index);
             let file = match tree.kind {
@@ -206,7 +210,7 @@ impl Groups {
             };
             oom_kills(&fs::read_to_string(file).ok()?)
         };
-        self.trees.iter().find_map(count).unwrap_or(0)
+        self.trees.iter().find_map(count)
     }
 
     /// Sends SIGKILL to every member of the groups. Without `cgroup.kill` it may miss new members:
