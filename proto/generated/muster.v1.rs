@@ -419,13 +419,16 @@ pub struct FindFileRequest {
     #[prost(string, tag = "2")]
     pub namespace: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindFileReply {
     /// The nodes that are connected, and those of them that have the file.
     #[prost(uint32, tag = "1")]
     pub nodes: u32,
     #[prost(uint32, tag = "2")]
     pub with: u32,
+    /// The names of those that have not answered.
+    #[prost(string, repeated, tag = "3")]
+    pub silent: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FolderPart {
@@ -1855,6 +1858,21 @@ pub struct OutputsHeader {
     /// What is in doubt about the files of a run in place.
     #[prost(string, tag = "8")]
     pub warning: ::prost::alloc::string::String,
+    /// The other runs that have written some of these files.
+    #[prost(message, repeated, tag = "9")]
+    pub other_runs: ::prost::alloc::vec::Vec<OtherRun>,
+    /// Whether the run has written none of them.
+    #[prost(bool, tag = "10")]
+    pub has_no_own_files: bool,
+}
+/// A run in the same folder. It may have been deleted.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OtherRun {
+    #[prost(string, tag = "1")]
+    pub uid: ::prost::alloc::string::String,
+    /// With its number, if that is known.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
 }
 /// A node whose files a restart has taken over, up to a generation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7920,6 +7938,9 @@ pub struct FilesCall {
     /// With step_folder: the owner that the coordinator has checked. A folder of another is refused.
     #[prost(uint32, optional, tag = "12")]
     pub step_folder_owner: ::core::option::Option<u32>,
+    /// With run_ended_ms: a path that only other runs have written is read, with a warning.
+    #[prost(bool, tag = "13")]
+    pub accepts_other_runs: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClaimWanted {

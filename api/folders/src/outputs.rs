@@ -28,7 +28,7 @@ pub use muster_outputs::{
     Area, Output, RESTART_COPIES, Rivals, TMP_FOLDER, UserFile, UserFileKind,
 };
 pub use scan::{CopyRecords, Found, Scan, current_time, modification_time, status_time};
-pub use serve::{answer, answer_with_warning};
+pub use serve::{answer, answer_for_run};
 pub use workspace::{START_LINK, Selection, Workspace};
 
 /// Why the outputs of a job cannot be listed or copied.

@@ -1,10 +1,12 @@
 //! Scans and hashes a local folder, and sends its parts.
 
+pub(crate) mod daemon_data;
 mod ignored;
 pub(crate) mod observed;
 pub(crate) mod root;
 pub(crate) mod secrets;
 mod sources;
+pub(crate) mod tracked;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::convert::Infallible;
@@ -17,10 +19,11 @@ use std::time::SystemTime;
 
 use ignore::{DirEntry, WalkBuilder};
 use muster_blobs::Digest;
-use muster_outputs::{DATA_MARKER, RESTART_COPIES};
+use muster_outputs::RESTART_COPIES;
 use muster_proto::v1 as wire;
 use tokio::sync::mpsc;
 
+use self::daemon_data::is_daemon_data;
 use crate::content::{Content, Part};
 use crate::digest_cache::DigestCache;
 use crate::error::Error;
@@ -95,9 +98,6 @@ pub struct Scan {
     pub links_out: Vec<String>,
     /// The files that are sent although their names suggest that they hold credentials.
     pub credentials: Vec<String>,
-    /// The data directories of daemons, which hold keys. They are sent, because they may also hold
-    /// files of the user.
-    pub data_directories: Vec<PathBuf>,
     /// The files whose secrets have been replaced.
     pub redacted: Vec<String>,
     /// The location of each part.
@@ -160,9 +160,6 @@ impl Scan {
 
         let bytes = files.iter().map(|(file, _)| file.metadata.size()).sum();
         let paths = files.iter().map(|(file, _)| &file.path);
-        let markers = paths.clone().filter(|path| path.ends_with(DATA_MARKER));
-        let data_directories =
-            markers.filter_map(|path| path.parent()).map(Path::to_owned).collect();
         let mut credentials: Vec<String> = paths
             .filter(|path| may_hold_credentials(path))
             .map(|path| path.display().to_string())
@@ -199,7 +196,6 @@ impl Scan {
             left_out,
             links_out,
             credentials,
-            data_directories,
             redacted: Vec::new(),
             locations,
             texts: HashMap::new(),
@@ -449,7 +445,14 @@ fn filter(root: &Path, additions: &Additions) -> impl Fn(&DirEntry) -> bool + us
 
 /// Walks the tracked files and their directories. Only [`IGNORE_FILE`] applies to them.
 fn walk_tracked(root: &Path, additions: &Additions) -> ignore::Walk {
-    let is_allowed = filter(root, additions);
+    walk_tracked_with(root, additions, filter(root, additions))
+}
+
+fn walk_tracked_with(
+    root: &Path,
+    additions: &Additions,
+    is_allowed: impl Fn(&DirEntry) -> bool + Send + Sync + 'static,
+) -> ignore::Walk {
     let paths = additions.tracked.iter().flat_map(|path| path.ancestors());
     let wanted: HashSet<PathBuf> = paths.map(|path| root.join(path)).collect();
     let mut builder = walker(root, additions);
@@ -474,7 +477,10 @@ fn is_always_excluded(entry: &DirEntry, is_home: bool) -> bool {
     let is_directory = entry.file_type().is_some_and(|kind| kind.is_dir());
     let is_named = entry.file_name().to_str().is_some_and(|name| ALWAYS_EXCLUDED.contains(&name));
     // In a git worktree, `.git` is a file.
-    entry.depth() > 0 && (is_named || is_directory && entry.path().join(VENV_MARKER).is_file())
+    entry.depth() > 0
+        && (is_named
+            || is_directory && entry.path().join(VENV_MARKER).is_file()
+            || is_daemon_data(entry.path(), is_directory))
 }
 
 /// Lists the excluded paths other than [`ALWAYS_EXCLUDED`] and [`RESTART_COPIES`], shallowest

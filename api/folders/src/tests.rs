@@ -271,17 +271,22 @@ fn what_is_ignored_or_useless_elsewhere_stays() {
 }
 
 #[test]
-fn a_data_directory_is_reported_if_it_is_sent() {
-    let fixture = Fixture::new();
-    for path in ["state/.muster-data", "state/trust/operator.pem", "state/rows.csv"] {
-        fixture.write(path, "x");
+fn of_a_data_directory_only_the_files_of_the_user_are_sent() {
+    let signs: [&[&str]; 3] = [
+        &[".muster-data"],
+        &["coordinator/log/1", "coordinator/records/db"],
+        &["agent/identity.json", "agent/lock"],
+    ];
+    for signs in signs {
+        for directory in ["", "state/"] {
+            let fixture = Fixture::new();
+            for path in signs.iter().chain(&["token", "trust/ca.key", "keys/1", "images/cat.png"]) {
+                fixture.write(&format!("{directory}{path}"), "x");
+            }
+            fixture.write("src/trust/token", "x");
+            assert_eq!(fixture.scan().unwrap().files, 2, "{directory} {signs:?}");
+        }
     }
-    let scan = fixture.scan().unwrap();
-    assert_eq!(scan.data_directories, [Path::new("state")]);
-    assert_eq!(scan.files, 3);
-
-    fixture.write(".musterignore", "state\n");
-    assert!(fixture.scan().unwrap().data_directories.is_empty());
 }
 
 #[test]

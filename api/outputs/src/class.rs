@@ -7,8 +7,6 @@ use muster_model::CheckpointId;
 
 /// Entries that mark a directory as an environment or a cache.
 pub const CACHE_MARKERS: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
-/// The file that marks the data directory of a daemon. That may also hold files of the user.
-pub const DATA_MARKER: &str = ".muster-data";
 /// The directory of a workspace to which a node copies a job's files before a restart.
 pub const RESTART_COPIES: &str = ".muster-saved";
 /// Starts the name of an unfinished checkpoint, and of the link that it leaves once it is complete.

@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use muster_model::observation::{Output, Writer};
+use muster_model::observation::{OtherRuns, Output, Writer};
 
 /// The observer writes no more to a journal of this size.
 pub const MAX_JOURNAL_BYTES: usize = 4 << 20;
@@ -150,6 +150,12 @@ impl Journal {
         self.writes.keys().map(PathBuf::as_path)
     }
 
+    /// Returns the Python modules that were read as they were at the start.
+    pub fn modules_read(&self) -> impl Iterator<Item = &Path> {
+        let unchanged = self.reads.iter().filter(|(_, it)| **it == [Version::AtStart]);
+        unchanged.map(|(path, _)| path.as_path()).filter(|path| is_module(path))
+    }
+
     /// Returns the files that were changed during the run, and read after that.
     pub fn read_after_change(&self) -> impl Iterator<Item = &Path> {
         let changed = self.reads.iter().filter(|(_, it)| **it != [Version::AtStart]);
@@ -280,8 +286,9 @@ pub struct Finding<'a> {
     pub is_directory: bool,
     /// Whether any file there was written after the run's end.
     pub has_later_files: bool,
-    /// Another run that has written the present version of a file there.
-    pub other_run: Option<&'a str>,
+    /// The names of the other runs that have written the present version of a file there.
+    pub other_runs: Vec<String>,
+    pub policy: OtherRuns,
     /// Whether the coordinator may take the path for an output although it is none.
     pub is_summarized: bool,
 }
@@ -294,14 +301,16 @@ pub enum Source {
 }
 
 /// Why the files that are read may not be the run's.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Doubt {
     #[error("may have been written by another run that was in the folder at the same time")]
     UnknownWriter,
     #[error("has files that were written after the run had ended")]
     LaterFiles,
-    #[error("has files of other runs")]
-    OtherRunsFiles,
+    #[error("has files of other runs: {0}")]
+    OtherRunsFiles(String),
+    #[error("was not written by this run, but by {0}")]
+    OtherRun(String),
     #[error("has changed since the run ended, and the node has no copy of all of its files")]
     Changed,
     #[error("has changed since the run ended; these are only the files that its node has copied")]
@@ -325,11 +334,17 @@ impl Finding<'_> {
     /// # Errors
     /// If neither the folder nor the copies have the run's files.
     pub fn decide(&self) -> Result<(Source, Option<Doubt>), Refusal> {
+        let others = (!self.other_runs.is_empty()).then(|| self.other_runs.join(", "));
         if self.written.is_empty() {
-            return match self.other_run {
-                Some(run) => Err(Refusal::OtherRun(run.to_owned())),
-                None if self.has_later_files && self.is_summarized => Err(Refusal::Overwritten),
-                None => Ok((Source::Folder, Some(Doubt::NotWritten))),
+            return match (others, self.policy) {
+                (Some(runs), OtherRuns::Refused) => Err(Refusal::OtherRun(runs)),
+                (Some(runs), OtherRuns::Accepted) => {
+                    Ok((Source::Folder, Some(Doubt::OtherRun(runs))))
+                }
+                (None, _) if self.has_later_files && self.is_summarized => {
+                    Err(Refusal::Overwritten)
+                }
+                (None, _) => Ok((Source::Folder, Some(Doubt::NotWritten))),
             };
         }
         if self.written.iter().all(|it| it.writer == Writer::Contested) {
@@ -338,14 +353,13 @@ impl Finding<'_> {
 
         let is_own = self.written.iter().all(|it| it.writer.is_own());
         let writer = (!is_own).then_some(Doubt::UnknownWriter);
-        let has_later_run = self.has_later_files && self.other_run.is_some();
+        let has_later_run = self.has_later_files && others.is_some();
         let is_kept = self.written.iter().all(|it| it.is_kept);
         if is_kept && (has_later_run || !self.changed.is_empty()) {
             return Ok((Source::Copies, writer.or(self.is_directory.then_some(Doubt::OnlyCopies))));
         }
         if self.changed.is_empty() {
-            let has_others = self.is_directory && self.other_run.is_some();
-            let other = has_others.then_some(Doubt::OtherRunsFiles);
+            let other = if self.is_directory { others.map(Doubt::OtherRunsFiles) } else { None };
             let later = self.has_later_files.then_some(Doubt::LaterFiles);
             return Ok((Source::Folder, writer.or(other).or(later)));
         }
@@ -395,14 +409,18 @@ mod tests {
             writer: Writer::Observed,
             is_kept: false,
         });
-        let decide = |changed, replaced, other_run| {
+        let decide = |changed, replaced, other_run: Option<&str>| {
+            let other_runs = Vec::from_iter(other_run.map(str::to_owned));
             let written = vec![&model, &log];
             let rest = Finding { is_directory: true, ..Finding::default() };
-            Finding { written, changed, replaced, other_run, ..rest }.decide()
+            Finding { written, changed, replaced, other_runs, ..rest }.decide()
         };
         let folder = |doubt| Ok((Source::Folder, doubt));
         assert_eq!(decide(vec![], vec![], None), folder(None));
-        assert_eq!(decide(vec![], vec![], Some("a")), folder(Some(Doubt::OtherRunsFiles)));
+        assert_eq!(
+            decide(vec![], vec![], Some("a")),
+            folder(Some(Doubt::OtherRunsFiles("a".into())))
+        );
         assert_eq!(decide(vec![&log], vec![&log], None), folder(Some(Doubt::Changed)));
         assert_eq!(decide(vec![&model], vec![], None), folder(Some(Doubt::Changed)));
         assert_eq!(decide(vec![&model], vec![&model], None), Err(Refusal::Overwritten));

@@ -15,7 +15,7 @@ mod placement;
 mod user_file;
 pub mod versions;
 
-pub use class::{CACHE_MARKERS, Class, DATA_MARKER, RESTART_COPIES, is_bookkeeping};
+pub use class::{CACHE_MARKERS, Class, RESTART_COPIES, is_bookkeeping};
 pub use deletions::{DELETIONS_DIR, Deletion};
 pub use listing::{
     Area, Combined, Held, Location, NodeListing, Output, PARENT_FOLDER, TMP_FOLDER, combine,

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Generation;
+use crate::{Generation, RunNumber};
 
 /// The limit for each list of an [`Observation`].
 pub const MAX_LISTED: usize = 100;
@@ -87,6 +87,21 @@ impl Output {
     pub fn overlaps(&self, path: &Path) -> bool {
         Path::new(&self.path).starts_with(path)
             || self.files.is_some() && path.starts_with(&self.path)
+    }
+}
+
+/// Whether a path is read although only other runs have written its files.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum OtherRuns {
+    #[default]
+    Refused,
+    Accepted,
+}
+
+impl OtherRuns {
+    /// A plain name stands for the folder of a job. One with a number stands for the files of a run.
+    pub fn for_name(name: &str) -> Self {
+        if RunNumber::split(name).1.is_some() { Self::Refused } else { Self::Accepted }
     }
 }
 

@@ -1,8 +1,6 @@
 //! What git knows about a directory. Without git or a repository, it knows nothing.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use muster_model::{COMMIT_VARIABLE, DIRTY_VARIABLE};
@@ -29,14 +27,6 @@ pub fn commit_in(variables: &[(String, String)]) -> Option<String> {
     let value = |name| variables.iter().find(|(it, _)| it == name).map(|(_, value)| &**value);
     let suffix = if value(DIRTY_VARIABLE) == Some("true") { "-dirty" } else { "" };
     Some(format!("{}{suffix}", value(COMMIT_VARIABLE)?))
-}
-
-/// Returns the files below a directory that git tracks, relative to it.
-pub fn tracked_files(directory: &Path) -> Vec<PathBuf> {
-    let listing =
-        output(directory, &["ls-files", "-z", "--recurse-submodules"]).unwrap_or_default();
-    let names = listing.split(|byte| *byte == 0).filter(|name| !name.is_empty());
-    names.map(|name| OsStr::from_bytes(name).into()).collect()
 }
 
 fn output(directory: &Path, arguments: &[&str]) -> Option<Vec<u8>> {

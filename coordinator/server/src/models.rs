@@ -6,6 +6,7 @@ mod missing;
 mod modules;
 mod receive;
 mod weights;
+mod writers;
 
 use std::collections::BTreeMap;
 
@@ -15,6 +16,7 @@ use muster_state::State;
 
 pub(crate) use self::copies::{keep_copies, keepers};
 pub(crate) use self::import::{ImportError, Imported, Importer};
+pub(crate) use self::writers::Writers;
 
 /// Returns the models of all namespaces, except any that only a newer version can read.
 pub(crate) fn all(state: &State) -> impl Iterator<Item = Model> {

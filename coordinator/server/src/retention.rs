@@ -12,6 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use muster_controllers::{Expired, JobsWithCopies};
 use muster_driver::{Clock, Driver, DriverError};
 use muster_kinds::retention::Retention;
+use muster_model::observation::OtherRuns;
 use muster_model::{Generation, JobId, Millis, Timestamp};
 use muster_sessions::AgentCalls;
 use muster_state::{Body, Expire, Owned, State};
@@ -142,7 +143,7 @@ async fn outputs(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Outputs
     let nodes = if asks_all_nodes {
         agents.all_nodes_for_outputs(state, job)
     } else {
-        agents.nodes_with_outputs(state, job, None)
+        agents.nodes_with_outputs(state, job, None, OtherRuns::Refused)
     };
     let Ok(nodes) = nodes else { return Outputs::Unknown };
     let Ok(listing) = tokio::time::timeout(ANSWER_TIMEOUT, nodes.list()).await else {

@@ -8,6 +8,7 @@ use muster_apiserver::response::{HttpResponse, driver_status};
 use muster_apiserver::{Caller, RestContext, require_own_account};
 use muster_folders::outputs::{self, JobNodes, Listing, Rivals, Row};
 use muster_model::AccessRole;
+use muster_model::observation::OtherRuns;
 use muster_state::Job;
 use serde_json::json;
 use tokio::sync::Semaphore;
@@ -44,7 +45,7 @@ async fn find_nodes(context: &RestContext, caller: &Caller, query: &Query) -> Re
             max_entries: 0,
         });
     }
-    let nodes = context.calls.nodes_with_outputs(&state, job.id, None);
+    let nodes = context.calls.nodes_with_outputs(&state, job.id, None, OtherRuns::Refused);
     nodes.map_err(|error| not_found(format!("The outputs cannot be listed: {error}.")))
 }
 

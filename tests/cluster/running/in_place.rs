@@ -82,7 +82,7 @@ fn every_name_of_a_run_gives_its_own_model_after_later_runs() {
         assert_eq!(fetch(&project, &format!("{run}:out/best.pt")).unwrap(), model);
     }
     assert_eq!(fetch(&project, "bad:./out/best.pt").unwrap(), "third 2");
-    assert_eq!(fetch(&project, "idle:out/best.pt"), None);
+    assert_eq!(fetch(&project, "idle@1:out/best.pt"), None);
     let changes = code_changes(&project, "good@2 bad");
     assert_eq!((&changes["files"], &changes["uncertain"]), (&json!([]), &json!(false)));
 
@@ -186,17 +186,100 @@ fn a_model_beyond_the_limit_is_named_by_the_next_run_and_then_refused() {
 }
 
 #[test]
-fn the_data_directory_of_a_daemon_is_not_searched_for_outputs() {
-    let project = Project::new("train.sh", "echo 1 > model; echo 2 > other/log");
-    muster(&project, "--data-dir other up -d --listen 127.0.0.1:0 --http-listen 127.0.0.1:0").ok();
-    muster(&project, "--data-dir other down").ok();
+fn a_plain_name_gives_the_file_of_an_earlier_run_and_names_that_run() {
+    let script = "mkdir -p out; [ -e out/tokens ] || echo $1 > out/tokens; echo $1 > out/log";
+    let project = Project::new("prepare.sh", script);
+    for night in ["first", "second"] {
+        muster(&project, &format!("run --no-install -- sh prepare.sh {night}")).ok();
+    }
+    let copied = muster(&project, "cp prepare:out/tokens ../tokens").ok();
+    assert!(copied.stderr.contains("but by prepare@1"), "{copied:#?}");
+    assert_eq!(fs::read_to_string(project.folder.join("../tokens")).unwrap(), "first\n");
+    assert_eq!(fetch(&project, "prepare@2:out/tokens"), None);
 
+    let origin = |kind: &str, name: &str, path: &str| {
+        let added = muster(&project, &format!("{kind} add {name} job://prepare/{path}")).ok();
+        assert!(added.stderr.contains("prepare@1"), "{added:#?}");
+        muster(&project, &format!("{kind} show {name}@1")).ok().stdout
+    };
+    for kind in ["model", "data"] {
+        let file = origin(kind, "file", "out/tokens");
+        assert!(file.contains("prepare@1") && !file.contains("second"), "{file}");
+        assert!(file.contains("prepare.sh first"), "{file}");
+        let folder = origin(kind, "folder", "out");
+        assert!(folder.contains("files-of-other-runs = prepare@1"), "{folder}");
+    }
+
+    muster(&project, "delete prepare@1").ok();
+    let orphan = origin("model", "orphan", "out/tokens");
+    assert!(orphan.contains("prepare@1") && !orphan.contains("second"), "{orphan}");
+}
+
+#[test]
+fn files_that_git_tracks_are_recorded_although_it_ignores_their_names() {
+    if !has_programs(&["python3", "git"]) {
+        return;
+    }
+    let project =
+        Project::new("fit.py", "from models import net, local; print('width', net.WIDTH)");
+    fs::create_dir(project.folder.join("models")).unwrap();
+    project.write(".gitignore", "models/\n");
+    project.write("models/net.py", "WIDTH = 32");
+    project.write("models/local.py", "");
+    let git = |line: &str| {
+        let mut command = std::process::Command::new("git");
+        Outcome::of(command.args(line.split(' ')).current_dir(&project.folder).output().unwrap())
+            .ok()
+    };
+    git("init -q");
+    git("add -f models/net.py");
+    let first = muster(&project, "run --no-install -- python3 fit.py").ok();
+    assert!(first.stderr.contains("has imported models/local.py, which"), "{first:#?}");
+
+    git("add -f models/local.py");
+    for width in [64, 512] {
+        project.write("models/net.py", &format!("WIDTH = {width}"));
+        let run = muster(&project, "run --no-install -- python3 fit.py").ok();
+        assert!(!run.stderr.contains("has imported"), "{run:#?}");
+    }
+    assert_eq!(code_changes(&project, "fit@2 fit@3")["files"][0]["path"], "models/net.py");
+    assert!(muster(&project, "run --from fit@2").ok().stdout.contains("width 64"));
+}
+
+/// Returns a project with the data directory `other`, as a version without the marker leaves it.
+fn project_with_data_directory(script: &str) -> Project {
+    let project = Project::new("train.sh", script);
+    let ports = "--listen 127.0.0.1:0 --http-listen 127.0.0.1:0";
+    muster(&project, &format!("--data-dir other up -d {ports}")).ok();
+    muster(&project, "--data-dir other down").ok();
+    fs::remove_file(project.folder.join("other/.muster-data")).unwrap();
+    project
+}
+
+#[test]
+fn the_data_directory_of_a_daemon_is_not_searched_for_outputs() {
+    let project = project_with_data_directory("echo 1 > model; echo 2 > other/daemon.log");
     muster(&project, "run --no-install --name train -- sh train.sh").ok();
     project.write("model", "later");
-    project.write("other/log", "later");
+    project.write("other/daemon.log", "later");
     assert_eq!(fetch(&project, "train:model").as_deref(), Some("1\n"));
     // A file that is no output has no copy, and is delivered as it is now.
-    assert_eq!(fetch(&project, "train:other/log").as_deref(), Some("later"));
+    assert_eq!(fetch(&project, "train:other/daemon.log").as_deref(), Some("later"));
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn the_data_directory_of_a_daemon_is_neither_sent_nor_copied_before_a_restart() {
+    let script = "[ -e model ] && exit; echo 1 > model; touch other/token other/keys/*; kill -9 $$";
+    let project = project_with_data_directory(script);
+    let list = || muster(&project, "run --no-install --workspace private -- find . -path ./other*");
+    assert_eq!(list().ok().stdout, "");
+    project.write("other/rows.csv", "mine");
+    assert_eq!(list().ok().stdout, "[worker-0] ./other\n[worker-0] ./other/rows.csv\n");
+
+    muster(&project, "run --no-install -- sh train.sh").ok();
+    let saved = muster(&project, "run --no-install -- find .muster-saved").ok().stdout;
+    assert!(saved.contains("/model") && !saved.contains("other"), "{saved}");
 }
 
 #[test]

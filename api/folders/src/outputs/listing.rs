@@ -72,6 +72,10 @@ pub struct Listing {
     writers: Vec<(Location, String)>,
     /// For each node whose copy a move has joined with another, the entries that it never had.
     absent: BTreeMap<String, BTreeSet<Location>>,
+    /// The other runs in place that have written some of the files.
+    pub other_runs: Vec<wire::OtherRun>,
+    /// Whether the job is a run in place that has written none of them.
+    pub has_no_own_files: bool,
     /// What the nodes are in doubt about.
     doubts: Vec<String>,
     /// The path that each node was asked for.
@@ -228,6 +232,9 @@ impl JobNodes {
         let clock_offsets = offsets.collect();
         let doubts = answers.iter().flatten().map(|answer| answer.header.warning.clone());
         let doubts = doubts.filter(|warning| !warning.is_empty()).collect();
+        let headers = || answers.iter().flatten().map(|answer| &answer.header);
+        let other_runs = headers().flat_map(|header| header.other_runs.clone()).collect();
+        let has_no_own_files = headers().any(|header| header.has_no_own_files);
 
         let mut listings = Vec::new();
         let mut gaps = Vec::new();
@@ -289,6 +296,8 @@ impl JobNodes {
         let removed_nodes = if self.has_copies { self.removed_nodes } else { 0 };
         let nodes = self.nodes.clone();
         Listing {
+            other_runs,
+            has_no_own_files,
             doubts,
             outputs,
             remains,

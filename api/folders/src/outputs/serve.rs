@@ -24,17 +24,17 @@ pub fn answer(
     question: wire::OutputsQuestion,
     output: &mut impl Write,
 ) -> io::Result<()> {
-    answer_with_warning(workspace, question, String::new(), output)
+    answer_for_run(workspace, question, wire::OutputsHeader::default(), output)
 }
 
-/// Like [`answer`]. The reader of a listing shows the warning, unless it is empty.
+/// Like [`answer`]. A listing gets the warning and the other runs of `run`.
 ///
 /// # Errors
 /// As [`answer`].
-pub fn answer_with_warning(
+pub fn answer_for_run(
     workspace: &Workspace,
     question: wire::OutputsQuestion,
-    warning: String,
+    run: wire::OutputsHeader,
     output: &mut impl Write,
 ) -> io::Result<()> {
     let operation = Operation::try_from(question.operation).map_err(|_| {
@@ -46,9 +46,15 @@ pub fn answer_with_warning(
     let files = question.files.into_iter().map(|file| selection.open(&decode_location(file)?));
     match operation {
         Operation::List => {
+            let wire::OutputsHeader { warning, other_runs, has_no_own_files, .. } = run;
             write_message(
                 output,
-                &wire::OutputsHeader { warning, ..header(workspace, &selection) },
+                &wire::OutputsHeader {
+                    warning,
+                    other_runs,
+                    has_no_own_files,
+                    ..header(workspace, &selection)
+                },
             )?;
             selection.scan(&mut |location, found| {
                 write_message(output, &encode_entry(&location, found))

@@ -1,6 +1,6 @@
 //! Selects the small source and configuration files of a project, to record a run in place.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,12 @@ use ignore::DirEntry;
 use muster_blobs::Digest;
 use muster_model::matches_any_pattern;
 use muster_model::observation::{PROGRAM_EXTENSIONS, SETTINGS_EXTENSIONS, TEXT_EXTENSIONS};
-use muster_outputs::DATA_MARKER;
 
 use super::secrets::{REDACTED, file_without_secrets, has_secret_name};
-use super::{Additions, File, IGNORE_FILE, Scan, Walked, filter, left_out, walker};
+use super::tracked::tracked_files;
+use super::{
+    Additions, File, IGNORE_FILE, Scan, Walked, filter, left_out, walk_tracked_with, walker,
+};
 use crate::content::Content;
 use crate::digest_cache::DigestCache;
 use crate::error::Error;
@@ -133,7 +135,6 @@ impl Scan {
             left_out: Vec::new(),
             links_out: Vec::new(),
             credentials: Vec::new(),
-            data_directories: Vec::new(),
             redacted: Vec::new(),
             locations: HashMap::new(),
             texts: HashMap::new(),
@@ -153,16 +154,34 @@ pub(super) fn sources(root: &Path) -> Result<Walked, Error> {
 
 /// Finds the files that may be sources. What cannot be read counts as left out.
 fn walk(root: &Path) -> Result<Walked, Error> {
-    let additions = Additions::default();
-    let is_allowed = filter(root, &additions);
+    let mut additions = Additions::default();
+    let is_allowed = |additions: &Additions| {
+        let is_sent = filter(root, additions);
+        move |entry: &DirEntry| is_sent(entry) && may_have_sources(entry)
+    };
     let mut builder = walker(root, &additions);
-    builder.filter_entry(move |entry| is_allowed(entry) && may_have_sources(entry));
+    builder.filter_entry(is_allowed(&additions));
+    let is_inside = |entry: &DirEntry| entry.depth() > 0;
+    let mut entries =
+        Vec::from_iter(builder.build().flatten().filter(is_inside).take(MAX_ENTRIES + 1));
+
+    // As in a snapshot, `.gitignore` does not apply to tracked files.
+    let seen: HashSet<PathBuf> = entries.iter().map(|entry| entry.path().to_owned()).collect();
+    additions.tracked = tracked_files(root);
+    additions.tracked.retain(|path| !seen.contains(&root.join(path)));
+    let tracked = walk_tracked_with(root, &additions, is_allowed(&additions)).flatten();
+    let ignored = tracked.filter(|entry| is_inside(entry) && !seen.contains(entry.path()));
+    // Tracked data must not cost the whole record.
+    let is_wanted = |entry: &DirEntry| {
+        entry.metadata().is_ok_and(|it| !it.is_file() || is_source(entry.path(), &it))
+    };
+    entries.extend(ignored.filter(is_wanted).take(MAX_ENTRIES + 1));
+    if entries.len() > MAX_ENTRIES {
+        return Err(too_large(root, &format!("{MAX_ENTRIES} files")));
+    }
 
     let mut walked = Walked::default();
-    for (count, entry) in builder.build().flatten().filter(|it| it.depth() > 0).enumerate() {
-        if count == MAX_ENTRIES {
-            return Err(too_large(root, &format!("{MAX_ENTRIES} files")));
-        }
+    for entry in entries {
         let Ok(path) = entry.path().strip_prefix(root).map(Path::to_owned) else { continue };
         let Ok(metadata) = entry.metadata() else { continue };
         if metadata.is_symlink() {
@@ -195,10 +214,6 @@ fn may_have_sources(entry: &DirEntry) -> bool {
     }
     if !entry.file_type().is_some_and(|kind| kind.is_dir()) {
         return true;
-    }
-    // A daemon's records look like settings, and change all the time.
-    if entry.path().join(DATA_MARKER).exists() {
-        return false;
     }
 
     let Ok(entries) = fs::read_dir(entry.path()) else { return false };

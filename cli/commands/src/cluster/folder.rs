@@ -5,12 +5,11 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use muster_client::{Client, Error as ClientError, api};
-use muster_folders::{Additions, Digest, Error, Limits, Scan};
+use muster_folders::{Additions, Digest, Error, Limits, Scan, tracked_files};
 pub(crate) use muster_folders::{contains_home, is_withheld_home};
-use muster_launch::git;
 use muster_model::ErrorCode;
 use tokio::sync::mpsc;
 
@@ -21,6 +20,9 @@ use crate::output::{SPINNER_DELAY, Spinner, counted, print_message, routine, std
 
 /// The limits for an uploaded folder. Larger data belongs on a volume.
 pub(crate) const FOLDER_LIMITS: Limits = Limits { bytes: 4_000_000_000, entries: 100_000 };
+/// How long a silent node is asked again. By default, a lost one is unreachable after 10 s.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+const SILENCE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the progress is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Without a terminal, only one of this many progress updates is printed.
@@ -49,6 +51,9 @@ impl Drop for ProbeFile {
 }
 
 /// Returns whether all nodes share a directory of this machine.
+///
+/// The result decides where a run writes, so silence does not count as an answer. A node is asked
+/// until it answers or is no longer ready.
 pub(crate) async fn is_shared(
     client: &Client,
     namespace: &str,
@@ -58,11 +63,34 @@ pub(crate) async fn is_shared(
     let Some(probe) = ProbeFile::create(directory) else { return Ok(false) };
     let path = probe.0.to_string_lossy().into_owned();
     let request = api::FindFileRequest { path, namespace: namespace.to_owned() };
-    match client.find_file(request).await {
-        Ok(found) => Ok(found.nodes > 0 && found.with == found.nodes),
-        // Older coordinators do not store folders, so assume that the directory is shared.
-        Err(error) if error.is_unimplemented() => Ok(true),
-        Err(error) => Err(error.into()),
+    let started = Instant::now();
+    let mut has_announced = false;
+    loop {
+        let found = match client.find_file(request.clone()).await {
+            // Older coordinators do not store folders, so assume that the directory is shared.
+            Err(error) if error.is_unimplemented() => return Ok(true),
+            found => found?,
+        };
+        let is_lacking = found.with as usize + found.silent.len() < found.nodes as usize;
+        if is_lacking || found.silent.is_empty() {
+            return Ok(found.with > 0 && !is_lacking);
+        }
+
+        let silent = first_names(&found.silent);
+        let directory = directory.display();
+        if started.elapsed() >= SILENCE_TIMEOUT {
+            let is_shared = found.with > 0;
+            let assumption = if is_shared { "shared, as on the other nodes" } else { "not shared" };
+            print_message(format!(
+                "warning: there is no answer from {silent}, so {directory} counts as \
+                 {assumption}; check that with `muster nodes`"
+            ));
+            return Ok(is_shared);
+        }
+        if !std::mem::replace(&mut has_announced, true) {
+            print_message(format!("waiting for an answer from {silent} about {directory}"));
+        }
+        tokio::time::sleep(SILENCE_RETRY_INTERVAL).await;
     }
 }
 
@@ -97,7 +125,7 @@ pub(crate) fn additions(directory: &Path) -> Result<Additions, Failure> {
         return Err(Failure::refused(ErrorCode::FOLDER_NOT_SENT, reason));
     }
     let is_home = contains_home(directory);
-    Ok(Additions { tracked: git::tracked_files(directory), is_home, ..Additions::default() })
+    Ok(Additions { tracked: tracked_files(directory), is_home, ..Additions::default() })
 }
 
 /// Returns the relative paths of the files and links that a snapshot would have.
@@ -327,18 +355,6 @@ fn print_summary(
             "warning: files that may hold secrets are sent, and stay in the caches of the cluster: \
              {}; add them to .musterignore, and use --secret",
             scan.credentials[..scan.credentials.len().min(MAX_NAMES_SHOWN)].join(", ")
-        ));
-    }
-
-    for data in scan.data_directories.iter().take(MAX_NAMES_SHOWN) {
-        let (name, advice) = if data.as_os_str().is_empty() {
-            ("the folder".into(), "give the project a folder of its own")
-        } else {
-            (data.to_string_lossy(), "add it to .musterignore")
-        };
-        print_message(format!(
-            "warning: {name} is a data directory of Muster, so keys are sent, and stay in the \
-             caches of the cluster; {advice}"
         ));
     }
 

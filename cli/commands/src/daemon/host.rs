@@ -8,8 +8,8 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use muster_disk::{Durability, write_reserved};
+use muster_folders::DATA_MARKER;
 use muster_model::ErrorCode;
-use muster_outputs::DATA_MARKER;
 use muster_shim::is_shared_file_system;
 use muster_shim::record::SHIMS_LOCK;
 use serde::{Deserialize, Serialize};
@@ -77,10 +77,19 @@ fn has_shims(data: &Path) -> bool {
     file.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
+/// Returns the machine that last used a directory. Daemons before 0.5 leave no record.
+fn last_host(data: &Path) -> Option<Host> {
+    serde_json::from_slice(&fs::read(data.join(HOST_FILE)).ok()?).ok()
+}
+
+/// Returns the host name under which a daemon last used a directory.
+pub fn last_name(data: &Path) -> Option<String> {
+    Some(last_host(data)?.name)
+}
+
 /// Returns the machine that last used a directory, if that is another one.
 fn other_host(data: &Path) -> Option<Host> {
-    // Daemons before 0.5 leave no record.
-    let recorded: Host = serde_json::from_slice(&fs::read(data.join(HOST_FILE)).ok()?).ok()?;
+    let recorded = last_host(data)?;
     let own = Host::own(data).ok()?;
     let is_renamed = recorded.boot == own.boot && recorded.network == own.network;
     (recorded.name != own.name && !is_renamed).then_some(recorded)

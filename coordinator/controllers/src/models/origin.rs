@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_kinds::models::{Maker, VersionMetric, VersionOrigin};
 use muster_model::annotations::EnvironmentChoice;
 use muster_model::curves::{Axis, Source};
+use muster_model::observation::OtherRuns;
 use muster_model::run_record::SoftwareSource;
 use muster_model::secrets::{asterisks, value_without_secrets, without_secrets};
 use muster_model::{
@@ -34,6 +35,38 @@ pub struct ModelOutput {
     pub best: Option<Box<ModelOutput>>,
 }
 
+impl ModelOutput {
+    /// Corrects the origin of a run's files, of which `writers` have written some or all.
+    pub fn credit(
+        &mut self,
+        state: &State,
+        namespace: &Namespace,
+        writers: Vec<Maker>,
+        has_own_files: bool,
+    ) {
+        if writers.is_empty() {
+            return;
+        }
+        let source = std::mem::take(&mut self.origin.source);
+        if !has_own_files {
+            self.origin = VersionOrigin::default();
+            self.best = None;
+        }
+        if let ([writer], false) = (&writers[..], has_own_files) {
+            let job = state.job_by_uid(&Uid(writer.uid.clone())).and_then(|id| state.job(id));
+            // What a job of another namespace has run is not for this one to see.
+            if let Some(job) = job.filter(|job| job.key.namespace == *namespace) {
+                self.origin = origin_of_files(state, job);
+            }
+            self.origin.job.get_or_insert_with(|| writer.clone());
+        } else {
+            let names = Vec::from_iter(writers.into_iter().map(|writer| writer.name));
+            self.origin.inputs.insert("files-of-other-runs".into(), names.join(" "));
+        }
+        complete(&mut self.origin, &source);
+    }
+}
+
 /// Where the files of a [`ModelOutput`] are.
 #[derive(Debug, Clone)]
 pub enum OutputFiles {
@@ -41,6 +74,7 @@ pub enum OutputFiles {
     JobFile {
         job: JobId,
         location: ModelLocation,
+        other_runs: OtherRuns,
     },
     /// `path` in a checkpoint. Each of the job's nodes may have only some shards, in any of the
     /// `folders`.
@@ -142,18 +176,23 @@ fn last_unrepeated_step(spans: &[Span], checkpoint: CheckpointId) -> Option<Trai
 fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<ModelOutput, ModelError> {
     let job = outputs::find_job(scope, name)?;
     let location = outputs::job_output(scope, name, path)?.location;
+    let files =
+        OutputFiles::JobFile { job: job.id, location, other_runs: OtherRuns::for_name(name) };
+    let best = checkpoint(scope, name, Some(BEST_PIN), "").ok().map(Box::new);
+    Ok(ModelOutput { origin: origin_of_files(scope.state, job), files, best })
+}
 
-    let mut metrics = reported_until(scope.state, job, None);
-    let collected = scope.state.tables().metrics.get(&scope.state.metrics_owner(job));
+/// Returns the origin of the files that a job has written at an unknown step.
+fn origin_of_files(state: &State, job: &Job) -> VersionOrigin {
+    let mut metrics = reported_until(state, job, None);
+    let collected = state.tables().metrics.get(&state.metrics_owner(job));
     for metric in collected.into_iter().flatten() {
         if let Some(value) = metric.latest.as_number() {
             metrics.insert(metric.name.clone(), VersionMetric { value, step: None });
         }
     }
-    let generation = scope.state.tables().provenances.get(&job.id).and_then(|it| it.last_trained);
-    let origin = VersionOrigin { metrics, ..trained_by(scope.state, job, generation) };
-    let best = checkpoint(scope, name, Some(BEST_PIN), "").ok().map(Box::new);
-    Ok(ModelOutput { origin, files: OutputFiles::JobFile { job: job.id, location }, best })
+    let generation = state.tables().provenances.get(&job.id).and_then(|it| it.last_trained);
+    VersionOrigin { metrics, ..trained_by(state, job, generation) }
 }
 
 fn artifact(

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use muster_apiserver::{audit, caller, status_of};
 use muster_folders::{Digest, Error, Store, receive};
-use muster_model::{AccessRole, ISOLATION_LABEL, NodeId};
+use muster_model::{AccessRole, ISOLATION_LABEL};
 use muster_proto::v1 as wire;
 use muster_proto::v1::folders_server::Folders;
 use muster_proto::v1::{answer, question};
@@ -115,15 +115,25 @@ impl Folders for FoldersApi {
                 let is_mapped = user.as_ref().is_some_and(|user| state.has_account(user));
                 let may_share = |node: &Node| is_mapped || node.label(ISOLATION_LABEL).is_none();
                 let ready = state.tables().nodes.iter().filter(|(_, node)| node.phase.is_ready());
-                ready.map(|(id, node)| may_share(node).then_some(*id)).collect::<Vec<_>>()
+                let named =
+                    ready.map(|(id, node)| may_share(node).then(|| (*id, node.name.clone())));
+                named.collect::<Vec<_>>()
             })
             .await?;
         let answers =
             self.context.calls.ask_all(question::About::File(path), FILE_LOOKUP_TIMEOUT).await;
-        let has_file = |node: &&NodeId| answers.get(node) == Some(&answer::What::HasFile(true));
-        let with_file = nodes.iter().flatten().filter(has_file).count();
-        let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
-        Ok(Response::new(wire::FindFileReply { nodes: count(nodes.len()), with: count(with_file) }))
+
+        let mut reply = wire::FindFileReply {
+            nodes: u32::try_from(nodes.len()).unwrap_or(u32::MAX),
+            ..wire::FindFileReply::default()
+        };
+        for (id, name) in nodes.into_iter().flatten() {
+            match answers.get(&id) {
+                Some(answer) => reply.with += u32::from(*answer == answer::What::HasFile(true)),
+                None => reply.silent.push(name.to_string()),
+            }
+        }
+        Ok(Response::new(reply))
     }
 
     async fn send_folder(

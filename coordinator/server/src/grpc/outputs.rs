@@ -3,6 +3,7 @@
 use futures_util::TryStreamExt as _;
 use muster_apiserver::{Caller, audit, caller, require_own_account, with_code};
 use muster_folders::outputs::JobNodes;
+use muster_model::observation::OtherRuns;
 use muster_model::{AccessRole, ErrorCode, GangPhase, Namespace, Rank, ReplicaId, SourceKind, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::outputs_question::Operation;
@@ -141,7 +142,9 @@ async fn look_up(
 
         // The client then reads archives, as it does from an older coordinator.
         let unsupported = |error: NoListing| Status::unimplemented(error.to_string());
-        let nodes = calls.nodes_with_outputs(state, id, rank).map_err(unsupported)?;
+        let nodes = calls
+            .nodes_with_outputs(state, id, rank, OtherRuns::for_name(&name))
+            .map_err(unsupported)?;
 
         let replica = rank.and_then(|rank| state.replica(ReplicaId { job: id, rank }));
         let node = replica.and_then(|replica| state.node(replica.node));

@@ -16,6 +16,7 @@ use muster_disk::{FileSystem, human_size};
 use muster_folders::outputs::Rivals;
 use muster_folders::{Digest, EntryKind, FolderWriter, Store};
 use muster_kinds::models::VersionOrigin;
+use muster_model::observation::OtherRuns;
 use muster_model::{JobId, ModelLocation, Namespace, Shards, Uid};
 use muster_proto::v1 as wire;
 use muster_state::State;
@@ -26,6 +27,7 @@ use tokio::task::{JoinError, spawn_blocking};
 use super::modules::{Contents, StepProject};
 use super::receive::{self, Files, Receiver};
 use super::weights;
+use super::writers::Writers;
 use crate::grpc::FileSource;
 
 /// The part of the store's file system that the versions of all models may take.
@@ -157,12 +159,14 @@ impl<'a> Importer<'a> {
         self,
         caller: &Caller,
         namespace: &Namespace,
-        output: ModelOutput,
+        mut output: ModelOutput,
         warnings: &mut Vec<String>,
     ) -> Result<(Imported, VersionOrigin), ImportError> {
-        let files = match &output.files {
-            OutputFiles::JobFile { job, location } => {
-                self.job_file(*job, location, warnings).await?
+        let files = match &output.files.clone() {
+            OutputFiles::JobFile { job, location, other_runs } => {
+                let (files, writers) = self.job_file(*job, location, *other_runs, warnings).await?;
+                writers.credit(self.state, namespace, &mut output);
+                files
             }
             OutputFiles::Checkpoint { job, folders, shards, path } => {
                 self.checkpoint(*job, folders, *shards, path).await?
@@ -206,23 +210,27 @@ impl<'a> Importer<'a> {
         &self,
         job: JobId,
         location: &ModelLocation,
+        other_runs: OtherRuns,
         warnings: &mut Vec<String>,
-    ) -> Result<Files, ImportError> {
+    ) -> Result<(Files, Writers), ImportError> {
         let first = self.sources(job, location, "")?.into_iter().next();
         let first = first.ok_or(ImportError::OutOfReach)?;
-        let nodes = self.context.calls.nodes_with_outputs(self.state, job, None);
+        let nodes = self.context.calls.nodes_with_outputs(self.state, job, None, other_runs);
         // All nodes see any other location alike, and older agents only send archives.
         let is_listed = matches!(location, ModelLocation::JobFolder { .. })
             || matches!(location, ModelLocation::Path(path) if !path.starts_with('/'));
-        let (true, Ok(nodes)) = (is_listed, nodes) else { return self.read(first).await };
+        let (true, Ok(nodes)) = (is_listed, nodes) else {
+            return Ok((self.read(first).await?, Writers::default()));
+        };
 
         let path = first.request.files.map(|files| files.path).unwrap_or_default();
         let listing = nodes.list_path(Path::new(&path)).await.map_err(io::Error::other)?;
         listing.require_complete().map_err(io::Error::other)?;
         warnings.extend(listing.warnings());
         warnings.extend(listing.submitted_warning());
+        let writers = Writers::of(&listing);
         let archive = listing.into_archive("model".into(), Rivals::Skip);
-        self.receiver.archive(file_name(&path), archive).await
+        Ok((self.receiver.archive(file_name(&path), archive).await?, writers))
     }
 
     /// Whether the files are known to have the weights of a checkpoint. They are not if no node has

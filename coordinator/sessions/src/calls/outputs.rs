@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use muster_folders::outputs::{Answer, Holder, JobNodes, Node};
+use muster_model::observation::OtherRuns;
 use muster_model::{Generation, JobId, NodeId, Rank, ReplicaId};
 use muster_proto::v1 as wire;
 use muster_state::{Job, OutputHolder, State};
@@ -38,6 +39,7 @@ impl AgentCalls {
         state: &State,
         id: JobId,
         rank: Option<Rank>,
+        other_runs: OtherRuns,
     ) -> Result<JobNodes, NoListing> {
         let job = state.job(id).ok_or(NoListing::NoJob)?;
         let mut holders = state.holders_of_outputs(id).ok_or(NoListing::NoJob)?;
@@ -62,7 +64,13 @@ impl AgentCalls {
             }
         }
 
-        self.job_nodes(state, job, holders.nodes, rank.is_none() && copies_precede_start(job))
+        self.job_nodes(
+            state,
+            job,
+            holders.nodes,
+            rank.is_none() && copies_precede_start(job),
+            other_runs,
+        )
     }
 
     /// Returns all nodes of the cluster, for a job that may have left files on any of them. Their
@@ -82,7 +90,7 @@ impl AgentCalls {
             let holder = holder.unwrap_or(OutputHolder::unknown(*node));
             OutputHolder { generation: holder.generation.max(Generation(1)), ..holder }
         });
-        self.job_nodes(state, job, holders.collect(), false)
+        self.job_nodes(state, job, holders.collect(), false, OtherRuns::Refused)
     }
 
     fn job_nodes(
@@ -91,6 +99,7 @@ impl AgentCalls {
         job: &Job,
         holders: Vec<OutputHolder>,
         must_have_copy: bool,
+        other_runs: OtherRuns,
     ) -> Result<JobNodes, NoListing> {
         let mut found = JobNodes {
             nodes: Vec::new(),
@@ -113,7 +122,8 @@ impl AgentCalls {
                 generation: holder.generation.0,
                 must_have_copy,
             };
-            let agent = Agent::new(self, state, job, holder);
+            let mut agent = Agent::new(self, state, job, holder);
+            agent.call.accepts_other_runs = other_runs == OtherRuns::Accepted;
             found.nodes.push(Node { record, holder: Arc::new(agent) });
         }
         Ok(found)

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use muster_folders::outputs::{self, Workspace};
 use muster_folders::tree::chunks::{CHUNK_BYTES, ChunkWriter};
+use muster_model::observation::OtherRuns;
 use muster_model::{Namespace, Timestamp};
 use muster_outputs::TMP_FOLDER;
 use muster_proto::v1 as wire;
@@ -70,7 +71,7 @@ fn answer(
         }
     }
 
-    let mut warning = String::new();
+    let mut header = wire::OutputsHeader::default();
     if let Some(path) = &mut path
         && is_workspace
         && call.run_ended_ms > 0
@@ -79,11 +80,14 @@ fn answer(
     {
         let ended = Timestamp(call.run_ended_ms);
         let has_unseen_rival = call.has_unseen_rival;
-        let request = RunPath { job: &query.job, folder: &folder, path, ended, has_unseen_rival };
+        let other_runs =
+            if call.accepts_other_runs { OtherRuns::Accepted } else { OtherRuns::Refused };
+        let request =
+            RunPath { job: &query.job, folder: &folder, path, ended, has_unseen_rival, other_runs };
         let files = runtime.files_of_run(&request)?;
         workspace.folder = files.folder;
         *path = files.path;
-        warning = files.warning.unwrap_or_default();
+        header = files.header;
     }
 
     muster_privileges::access_files(folder.rights.as_ref(), || match call.outputs {
@@ -95,7 +99,7 @@ fn answer(
         Some(question) => {
             let path = path.map(|path| path.into_os_string().into_encoded_bytes());
             let question = wire::OutputsQuestion { path, ..question };
-            outputs::answer_with_warning(&workspace, question, warning, &mut writer)
+            outputs::answer_for_run(&workspace, question, header, &mut writer)
         }
         None => archive::write(&workspace, &path.unwrap_or_default(), &wanted, &mut writer),
     })?

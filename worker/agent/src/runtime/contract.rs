@@ -334,6 +334,7 @@ pub struct RunPath<'a> {
     pub ended: muster_model::Timestamp,
     /// Whether a job that this node has not observed ran in its folder at the same time.
     pub has_unseen_rival: bool,
+    pub other_runs: muster_model::observation::OtherRuns,
 }
 
 /// Where the files of a [`RunPath`] are.
@@ -342,5 +343,6 @@ pub struct RunFiles {
     pub folder: PathBuf,
     /// Relative to `folder`.
     pub path: PathBuf,
-    pub warning: Option<String>,
+    /// What the reader is told about their writers.
+    pub header: muster_proto::v1::OutputsHeader,
 }

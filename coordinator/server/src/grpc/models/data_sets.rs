@@ -13,6 +13,7 @@ use tonic::{Status, Streaming};
 use super::{Call, ModelsApi, refused, source_status, version_status};
 use crate::data_sets::relay::{self, Pieces, Replies};
 use crate::grpc::apply::namespace;
+use crate::models::Writers;
 
 impl ModelsApi {
     /// Checks the caller's access to a data set. An empty namespace is replaced by the default.
@@ -72,7 +73,19 @@ impl Call<'_> {
         };
 
         let origin = if StorageUri::parse(&add.source).is_ok_and(StorageUri::is_in_cluster) {
-            find_output(state, &self.namespace, &add.source).map_err(source_status)?.origin
+            let mut output =
+                find_output(state, &self.namespace, &add.source).map_err(source_status)?;
+            // Without a path, the files are all the job's own outputs.
+            if !matches!(StorageUri::parse(&add.source), Ok(StorageUri::JobFile { path: "", .. })) {
+                let writers = Writers::ask(&self.api.context, state, &output.files).await;
+                let writers = writers.map_err(|error| {
+                    refused(format!(
+                        "the writer of its files is unknown: {error}; repeat the command"
+                    ))
+                })?;
+                writers.credit(state, &self.namespace, &mut output);
+            }
+            output.origin
         } else {
             VersionOrigin { source: add.source.clone(), ..VersionOrigin::default() }
         };

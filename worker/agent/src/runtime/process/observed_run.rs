@@ -20,7 +20,7 @@ use std::time::Duration;
 use muster_agent_core::Update;
 use muster_folders::outputs::{current_time, modification_time};
 use muster_model::observation::{MAX_LISTED, Observation, RunReport};
-use muster_model::{Generation, Uid};
+use muster_model::{Generation, RunNumber, Uid};
 use muster_outputs::in_place::{FILE_CLOCK_LAG_NS, Journal, MAX_JOURNAL_BYTES, Rival, summarize};
 use muster_privileges::{Confinement, access_files, untrusted};
 use muster_service::Backoff;
@@ -56,6 +56,7 @@ pub(super) struct ObservedRuns {
 struct Run {
     job: Uid,
     name: String,
+    number: Option<RunNumber>,
     generation: Generation,
     /// The directory from which it was submitted, without links.
     folder: PathBuf,
@@ -271,6 +272,7 @@ impl Run {
         let run = Arc::new(Self {
             job: spec.job_uid.clone(),
             name: spec.job.name.to_string(),
+            number: spec.run,
             generation: spec.fence.generation,
             folder,
             opened: replica.join(TRAINING_DIR).join(OPENED_DIR),
@@ -316,6 +318,7 @@ impl Run {
         };
         let journal = has_run.then_some(&trace.journal);
         let mut listed = outputs::list(shared, &self, journal, sources, ended_ns)?;
+        listed.notices.extend(sources.and_then(|sources| sources.lacking_warning(&trace.journal)));
         let replaced = self.access(|| originals::give_back(shared, &self)).flatten();
         listed.notices.extend(replaced.unwrap_or_else(|error| {
             Some(format!("the earlier versions of the files that it changed are lost: {error}"))

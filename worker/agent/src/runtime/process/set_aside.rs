@@ -216,7 +216,6 @@ impl Task {
             since: self.since,
             sent: self.sent.as_ref(),
             excluded: &self.agent_data,
-            markers: &muster_outputs::CACHE_MARKERS,
             max_entries: written::MAX_ENTRIES,
         };
         let mut found = search.run()?;

@@ -14,6 +14,7 @@ use tracing::debug;
 
 use super::ledger::{self, Ledger};
 use super::{Run, Shared};
+use crate::runtime::process::set_aside::some_names;
 
 const MAX_SOURCE_BYTES: u64 = 1_000_000;
 
@@ -52,6 +53,22 @@ impl Sources {
     pub(super) fn is_editable(&self, path: &Path) -> bool {
         path.strip_prefix(&self.root).is_ok_and(|inside| self.at_start.has(inside))
             && !self.earlier_outputs.contains_key(path)
+    }
+
+    /// Warns of the project's modules that the run has imported, and that are not recorded.
+    pub(super) fn lacking_warning(&self, journal: &Journal) -> Option<String> {
+        let modules = journal.modules_read().filter_map(|it| it.strip_prefix(&self.root).ok());
+        // Hidden folders belong to tools, such as caches of generated modules.
+        let is_hidden = |path: &Path| path.iter().any(|it| it.as_encoded_bytes().starts_with(b"."));
+        let lacking = modules.filter(|path| !self.at_start.has(path) && !is_hidden(path));
+        let lacking: Vec<PathBuf> = lacking.map(Path::to_owned).collect();
+        (!lacking.is_empty()).then(|| {
+            format!(
+                "the run has imported {}, which its record lacks, so `muster diff` and `--from` \
+                 miss that code; if git ignores it, use `git add -f`",
+                some_names(&lacking)
+            )
+        })
     }
 
     /// Blocks.

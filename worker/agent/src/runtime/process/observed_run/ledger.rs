@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use muster_blobs::Digest;
 use muster_disk::{Durability, write_atomic_private};
-use muster_model::Uid;
 use muster_model::observation::{Output, Writer};
+use muster_model::{RunNumber, Uid};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,8 @@ use crate::runtime::process::directory::{DataDirectory, create_private};
 
 /// Beyond this, the oldest files are forgotten.
 const MAX_ENTRIES: usize = 10_000;
+/// How many writers of a folder are named.
+const MAX_OTHER_RUNS: usize = 10;
 /// A folder without runs is forgotten after this time.
 const MAX_AGE: Duration = Duration::from_secs(90 * 86_400);
 
@@ -37,11 +39,27 @@ pub(super) struct Ledger {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
-    job: Uid,
+    pub(super) job: Uid,
     name: String,
+    /// Missing in the entries of version 0.6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    number: Option<RunNumber>,
     size: u64,
     modified_ns: i64,
     pub(super) writer: Writer,
+}
+
+impl Entry {
+    /// Returns the name of its run, with the number if that is known.
+    pub(super) fn run_name(&self) -> String {
+        let name = &self.name;
+        self.number.map_or_else(|| name.clone(), |number| format!("{name}@{}", number.0))
+    }
+
+    /// Names its run in a message.
+    pub(super) fn describe_run(&self) -> String {
+        if self.number.is_some() { self.run_name() } else { format!("a run of {}", self.name) }
+    }
 }
 
 /// Returns the path of one of the agent's files about a folder.
@@ -64,12 +82,16 @@ impl Ledger {
         is_version(path, entry.size, entry.modified_ns).then_some(entry)
     }
 
-    /// Returns the name of another run that has written a file at or below a relative path.
-    pub(super) fn other_run(&self, job: &Uid, folder: &Path, path: &Path) -> Option<&str> {
+    /// Returns an entry of each other run that has written a file at or below a relative path.
+    pub(super) fn other_runs(&self, job: &Uid, folder: &Path, path: &Path) -> Vec<&Entry> {
         let below = self.entries.range(path.to_owned()..).take_while(|it| it.0.starts_with(path));
-        let mut others = below.filter(|(_, entry)| entry.job != *job);
-        let found = others.find_map(|(path, _)| self.current_entry(folder, &folder.join(path)));
-        found.map(|entry| entry.name.as_str())
+        let mut found: Vec<&Entry> = Vec::new();
+        for (path, entry) in below.filter(|(_, entry)| entry.job != *job) {
+            if found.len() < MAX_OTHER_RUNS && found.iter().all(|known| known.job != entry.job) {
+                found.extend(self.current_entry(folder, &folder.join(path)));
+            }
+        }
+        found
     }
 
     /// Names the only copies of the previous run's files before a new run starts.
@@ -99,8 +121,14 @@ impl Ledger {
         }
         for output in outputs.iter().filter(|it| it.writer.is_own() && it.files.is_none()) {
             let Output { size, modified_ns, writer, .. } = *output;
-            let entry =
-                Entry { job: run.job.clone(), name: run.name.clone(), size, modified_ns, writer };
+            let entry = Entry {
+                job: run.job.clone(),
+                name: run.name.clone(),
+                number: run.number,
+                size,
+                modified_ns,
+                writer,
+            };
             ledger.entries.insert(output.path.clone().into(), entry);
         }
 

@@ -7,6 +7,7 @@ use muster_folders::outputs::modification_time;
 use muster_model::observation::{MAX_LISTED, Output, Writer};
 use muster_outputs::in_place::{Finding, Source};
 use muster_privileges::access_files;
+use muster_proto::v1 as wire;
 use muster_shim::record;
 
 use super::Shared;
@@ -75,6 +76,8 @@ fn locate(
         }
     };
     let is_whole_folder = path.as_os_str().is_empty();
+    let others =
+        if is_whole_folder { Vec::new() } else { ledger.other_runs(request.job, folder, &path) };
     let changed = Vec::from_iter(record.outputs.iter().filter(|it| !is_intact(it)));
     let exists = |output: &&Output| folder.join(&output.path).exists();
     let finding = Finding {
@@ -83,19 +86,24 @@ fn locate(
         changed,
         is_directory: live.is_dir() || kept.join(&path).is_dir(),
         has_later_files,
-        other_run: if is_whole_folder {
-            None
-        } else {
-            ledger.other_run(request.job, folder, &path)
-        },
+        other_runs: others.iter().map(|entry| entry.describe_run()).collect(),
+        policy: request.other_runs,
         is_summarized,
     };
 
     let shown = request.path.display();
     let decided = finding.decide().map_err(|it| io::Error::other(format!("{shown} {it}")))?;
-    let warning = decided.1.map(|doubt| format!("{shown} {doubt}"));
+    let warning = decided.1.map(|doubt| format!("{shown} {doubt}")).unwrap_or_default();
+    let mut header = wire::OutputsHeader { warning, ..wire::OutputsHeader::default() };
     Ok(match decided.0 {
-        Source::Folder => RunFiles { folder: request.folder.path.clone(), path: asked, warning },
-        Source::Copies => RunFiles { folder: kept, path, warning },
+        Source::Folder => {
+            let runs = others
+                .iter()
+                .map(|it| wire::OtherRun { uid: it.job.to_string(), name: it.run_name() });
+            header.other_runs = runs.collect();
+            header.has_no_own_files = finding.written.is_empty();
+            RunFiles { folder: request.folder.path.clone(), path: asked, header }
+        }
+        Source::Copies => RunFiles { folder: kept, path, header },
     })
 }

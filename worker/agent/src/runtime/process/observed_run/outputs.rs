@@ -10,8 +10,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use muster_folders::outputs::{modification_time, status_time};
 use muster_model::Generation;
 use muster_model::observation::{MAX_LISTED, Output, Writer, source_extensions};
+use muster_outputs::Class;
 use muster_outputs::in_place::{FILE_CLOCK_LAG_NS, Journal, Lifetime, Modified, summarize};
-use muster_outputs::{CACHE_MARKERS, Class, DATA_MARKER};
 use muster_shim::record;
 use serde::{Deserialize, Serialize};
 
@@ -141,13 +141,13 @@ pub(super) fn missing(logs: &Path, folder: &Path) -> io::Result<BTreeSet<String>
 /// Warns a job that starts again if other runs have replaced the files that it wrote. Blocks.
 pub(super) fn replaced_warning(shared: &Shared, run: &Run, ledger: &Ledger) -> Option<String> {
     let record: Record = record::read(&shared.data.logs_of(&run.job), RECORD_FILE).ok()??;
-    let other_run = |it: &Output| ledger.other_run(&run.job, &run.folder, it.path.as_ref());
+    let other_run = |it: &Output| ledger.other_runs(&run.job, &run.folder, it.path.as_ref()).pop();
     let replaced = Vec::from_iter(
         record.outputs.iter().filter(|it| it.files.is_none() && other_run(it).is_some()),
     );
-    let other = other_run(replaced.first()?)?;
+    let other = other_run(replaced.first()?)?.describe_run();
     Some(format!(
-        "a run of {other} has overwritten {} since this job last ran, so the program may continue \
+        "{other} has overwritten {} since this job last ran, so the program may continue \
          from that run's files; `muster cp RUN:PATH PATH` before a resume puts a run's own back",
         names_of(replaced)?
     ))
@@ -161,11 +161,9 @@ fn modified_files(shared: &Shared, run: &Run, journal: &Journal) -> io::Result<B
         is_output(&run.folder, path) && !run.folder.join(path).starts_with(shared.data.path())
     });
     // Other programs write all the time in a home directory, a public one or that of a daemon.
-    if muster_folders::is_project(&run.folder) && !run.folder.join(DATA_MARKER).exists() {
-        // An agent's directory also has the copies of other runs.
-        let markers = [&CACHE_MARKERS[..], &[DATA_MARKER]].concat();
+    if muster_folders::is_project(&run.folder) && !muster_folders::is_data_directory(&run.folder) {
         let since_ns = run.started_ns - FILE_CLOCK_LAG_NS;
-        paths.extend(search_unmarked(shared, &run.folder, since_ns, MAX_SEARCHED, &markers)?);
+        paths.extend(search(shared, &run.folder, since_ns, MAX_SEARCHED)?);
     }
     Ok(paths)
 }
@@ -193,19 +191,9 @@ pub(super) fn search(
     since_ns: i64,
     max_entries: usize,
 ) -> io::Result<Vec<PathBuf>> {
-    search_unmarked(shared, folder, since_ns, max_entries, &CACHE_MARKERS)
-}
-
-fn search_unmarked(
-    shared: &Shared,
-    folder: &Path,
-    since_ns: i64,
-    max_entries: usize,
-    markers: &[&str],
-) -> io::Result<Vec<PathBuf>> {
     let since = UNIX_EPOCH + Duration::from_nanos(since_ns.unsigned_abs());
     let excluded = shared.data.path();
-    let search = Search { folder, since, sent: None, excluded, markers, max_entries };
+    let search = Search { folder, since, sent: None, excluded, max_entries };
     let found = search.run().map_err(io::Error::other)?;
     Ok(found.files.into_iter().map(|file| file.path).collect())
 }

@@ -232,14 +232,8 @@ fn nothing_is_written_or_deleted_through_a_link() {
 #[test]
 fn the_files_of_the_kernel_are_not_searched() {
     let root = Path::new("/");
-    let search = Search {
-        folder: root,
-        since: UNIX_EPOCH,
-        sent: None,
-        excluded: root,
-        markers: &[],
-        max_entries: 1,
-    };
+    let search =
+        Search { folder: root, since: UNIX_EPOCH, sent: None, excluded: root, max_entries: 1 };
     let is_skipped = |name: &str| {
         let mut entries = fs::read_dir(root).unwrap().map(Result::unwrap);
         search.is_skipped(&entries.find(|entry| entry.file_name() == name).unwrap())

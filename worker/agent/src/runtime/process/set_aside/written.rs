@@ -8,8 +8,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use muster_folders::List;
-use muster_outputs::Class;
+use muster_folders::{List, is_daemon_data};
+use muster_outputs::{CACHE_MARKERS, Class};
 use rustix::fs::{Access, AtFlags, CWD};
 use rustix::io::Errno;
 
@@ -30,8 +30,6 @@ pub(crate) struct Search<'a> {
     pub(crate) sent: Option<&'a List>,
     /// A directory that is not searched.
     pub(crate) excluded: &'a Path,
-    /// The entries that mark a directory below the folder as one that is not searched.
-    pub(crate) markers: &'a [&'a str],
     pub(crate) max_entries: usize,
 }
 
@@ -77,6 +75,7 @@ impl Search<'_> {
                     && modified >= self.since
                     && could_have_written(&entry.path(), &metadata)
                     && !self.was_sent(&path)
+                    && !is_daemon_data(&entry.path(), false)
                 {
                     found.files.push(WrittenFile { path, size: metadata.len(), modified });
                 }
@@ -94,7 +93,7 @@ impl Search<'_> {
         let mut entries = Vec::new();
         for entry in fs::read_dir(&absolute)? {
             let entry = entry?;
-            let is_marker = self.markers.iter().any(|marker| entry.file_name() == *marker);
+            let is_marker = CACHE_MARKERS.iter().any(|marker| entry.file_name() == *marker);
             let is_data_set = !has_new_entries && entries.len() == DATA_SET_ENTRIES;
             if !is_top && (is_marker || is_data_set) {
                 return Ok(Vec::new());
@@ -110,6 +109,7 @@ impl Search<'_> {
             || Class::of_directory(&name, |_| false).is_generated()
             || SKIPPED_PATHS.iter().any(|skipped| directory.path() == Path::new(skipped))
             || directory.path() == self.excluded
+            || is_daemon_data(&directory.path(), true)
     }
 
     fn was_sent(&self, path: &Path) -> bool {

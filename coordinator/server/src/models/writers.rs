@@ -1,0 +1,50 @@
+//! Finds the other runs that have written the files at the address of a run in place.
+
+use std::io;
+use std::path::Path;
+
+use muster_apiserver::RestContext;
+use muster_controllers::{ModelOutput, OutputFiles};
+use muster_folders::outputs::Listing;
+use muster_kinds::models::Maker;
+use muster_model::{ModelLocation, Namespace};
+use muster_state::State;
+
+/// Who has written some files, according to their node.
+#[derive(Debug, Default)]
+pub(crate) struct Writers {
+    other_runs: Vec<Maker>,
+    has_no_own_files: bool,
+}
+
+impl Writers {
+    pub(super) fn of(listing: &Listing) -> Self {
+        let runs = listing.other_runs.iter().cloned();
+        let other_runs = runs.map(|run| Maker { name: run.name, uid: run.uid }).collect();
+        Self { other_runs, has_no_own_files: listing.has_no_own_files }
+    }
+
+    /// Asks the node about files that a client has read by itself.
+    pub(crate) async fn ask(
+        context: &RestContext,
+        state: &State,
+        files: &OutputFiles,
+    ) -> io::Result<Self> {
+        let OutputFiles::JobFile { job, location: ModelLocation::Path(path), other_runs } = files
+        else {
+            return Ok(Self::default());
+        };
+        // Only the paths in the folder of a run that has ended are relative.
+        if path.starts_with('/') {
+            return Ok(Self::default());
+        }
+        let nodes = context.calls.nodes_with_outputs(state, *job, None, *other_runs);
+        let nodes = nodes.map_err(io::Error::other)?;
+        Ok(Self::of(&nodes.list_path(Path::new(path)).await.map_err(io::Error::other)?))
+    }
+
+    /// Corrects the origin of an output with these files.
+    pub(crate) fn credit(self, state: &State, namespace: &Namespace, output: &mut ModelOutput) {
+        output.credit(state, namespace, self.other_runs, !self.has_no_own_files);
+    }
+}
