@@ -3,6 +3,8 @@
 mod earlier_runs;
 mod idle;
 mod in_place;
+mod interrupts;
+mod nodes;
 pub(crate) mod private_tmp;
 mod project_paths;
 mod records;

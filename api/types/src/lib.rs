@@ -151,7 +151,8 @@ pub use names::{
 };
 pub use node_fault::{NodeFault, NodeFaultKind};
 pub use node_rules::{
-    Excluded, LabelRule, NameRule, NodeFacts, NodeRules, NodeTerm, Obstacle, Rule,
+    Excluded, LabelRule, NameRule, NodeFacts, NodeRules, NodeTerm, Obstacle, Rule, has_node_label,
+    node_label_values,
 };
 pub use origin::{COMMIT_VARIABLE, DIRTY_VARIABLE, JobOrigin};
 pub use outputs::StepOutputs;

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::node_rules::has_node_label;
 use crate::time::{Millis, Timestamp};
 
 /// The stored name of the resource of MaintenanceWindows.
@@ -25,7 +26,7 @@ impl MaintenanceWindow {
     /// Whether the window applies to a node.
     pub fn covers(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         let is_named = self.nodes.is_empty() || self.nodes.contains(name);
-        is_named && self.selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+        is_named && self.selector.iter().all(|(key, value)| has_node_label(labels, key, value))
     }
 }
 

@@ -6,12 +6,30 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::annotations::SPARE;
+use crate::annotations::{HOST_NAME, SPARE};
 use crate::cuda::{CudaNeed, CudaVersion};
 use crate::gpu_model::has_gpu_model;
 use crate::names::NodeName;
 use crate::taint::{Taint, TaintEffect, Tolerated, Toleration};
 use crate::time::Millis;
+
+/// The label that has a node's name.
+const NODE_NAME_LABEL: &str = "kubernetes.io/hostname";
+
+/// Returns the values by which a label selects a node. A node keeps its name when its host is
+/// renamed, and then answers to both names.
+pub fn node_label_values<'a>(
+    labels: &'a BTreeMap<String, String>,
+    key: &str,
+) -> impl Iterator<Item = &'a String> + use<'a> {
+    let host = if key == NODE_NAME_LABEL { labels.get(HOST_NAME) } else { None };
+    labels.get(key).into_iter().chain(host)
+}
+
+/// Whether a node with these labels matches one entry of a selector.
+pub fn has_node_label(labels: &BTreeMap<String, String>, key: &str, value: &str) -> bool {
+    node_label_values(labels, key).any(|own| own == value)
+}
 
 /// One requirement on a node's labels.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -137,7 +155,7 @@ impl NodeRules {
             return Some(Obstacle::Taint(taint.clone()));
         }
         let missing =
-            self.selector.iter().find(|(key, value)| node.labels.get(*key) != Some(value));
+            self.selector.iter().find(|(key, value)| !has_node_label(node.labels, key, value));
         if let Some((key, value)) = missing {
             return Some(Obstacle::Label { key: key.clone(), value: value.clone() });
         }
@@ -204,12 +222,21 @@ impl NodeTerm {
     /// Whether the term matches a node.
     pub fn holds(&self, node: NodeFacts<'_>) -> bool {
         let has_requirements = !(self.labels.is_empty() && self.names.is_empty());
-        let name = node.name.as_str();
+        let is_named =
+            |name: &String| name == node.name.as_str() || node.labels.get(HOST_NAME) == Some(name);
+        let holds = |LabelRule { key, rule }: &LabelRule| {
+            let has = |value: &String| has_node_label(node.labels, key, value);
+            match rule {
+                Rule::In(wanted) => wanted.iter().any(has),
+                Rule::NotIn(unwanted) => !unwanted.iter().any(has),
+                _ => rule.holds(node.labels.get(key)),
+            }
+        };
         has_requirements
-            && self.labels.iter().all(|label| label.rule.holds(node.labels.get(&label.key)))
+            && self.labels.iter().all(holds)
             && self.names.iter().all(|rule| match rule {
-                NameRule::Is(wanted) => wanted == name,
-                NameRule::IsNot(unwanted) => unwanted != name,
+                NameRule::Is(wanted) => is_named(wanted),
+                NameRule::IsNot(unwanted) => !is_named(unwanted),
             })
     }
 }

@@ -25,7 +25,8 @@ pub struct Global {
     /// directory]
     #[arg(long, global = true, env = "MUSTER_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Where the coordinator and agent on this machine store their data.
+    /// Where the coordinator and agent on this machine store their data. MUSTER_ENVIRONMENTS moves
+    /// environments and images, which are kept apart.
     /// [default: $XDG_DATA_HOME/muster or ~/.local/share/muster]
     #[arg(long, global = true, env = "MUSTER_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,

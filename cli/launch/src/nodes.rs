@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_machine::{self as machine, Overrides, default_node_name};
+use muster_model::has_node_label;
 use muster_model::{GpuVendor, ResourceName};
 
 /// The capacity of one node.
@@ -24,10 +25,10 @@ pub struct LabelledNode {
 }
 
 impl LabelledNode {
-    /// Whether the node has the name that an agent on this machine has by default.
+    /// Whether this machine's host name selects the node.
     pub fn is_this_machine(&self) -> bool {
-        let name = self.labels.get("kubernetes.io/hostname");
-        default_node_name().is_ok_and(|own| name.is_some_and(|name| name == own.as_str()))
+        default_node_name()
+            .is_ok_and(|own| has_node_label(&self.labels, "kubernetes.io/hostname", own.as_str()))
     }
 }
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::annotations::GPU_MODEL;
 use muster_model::{
-    GpuVendor, LabelChange, ObjectMeta, is_label_value, names_gpu_model, selects_gpu_product,
+    GpuVendor, LabelChange, ObjectMeta, has_node_label, is_label_value, names_gpu_model,
+    node_label_values, selects_gpu_product,
 };
 use serde_json::{Value, json};
 
@@ -35,7 +36,7 @@ impl Selection {
     ) -> Self {
         let are_labels_known = nodes.iter().any(|node| !node.labels.is_empty());
         let values_of = |key: &str| -> BTreeSet<String> {
-            nodes.iter().filter_map(|node| node.labels.get(key).cloned()).collect()
+            nodes.iter().flat_map(|node| node_label_values(&node.labels, key)).cloned().collect()
         };
 
         let mut selection = Self { gpu_vendor: cluster.gpu_vendor, ..Self::default() };
@@ -152,7 +153,7 @@ impl Selection {
 
     fn selects(&self, node: &LabelledNode) -> bool {
         let model = model_of(node);
-        self.labels.iter().all(|(key, value)| node.labels.get(key) == Some(value))
+        self.labels.iter().all(|(key, value)| has_node_label(&node.labels, key, value))
             && (self.gpu_models.is_empty()
                 || model.is_some_and(|model| self.gpu_models.contains(model)))
     }

@@ -96,7 +96,8 @@ pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
         }
     }
 
-    let mut config = agent_config(&data, &args.node, membership)?;
+    let last_name = |_: &str| muster_machine::node_name_of(&host::last_name(&data)?).ok();
+    let mut config = agent_config(&data, &args.node, membership, last_name)?;
     config.isolates_users = isolates_users;
     // The default is root's own store, whose environments may use Pythons that only root can run.
     if isolates_users || user.is_some() {

@@ -13,6 +13,7 @@ use muster_commands::args::duration::seconds;
 use muster_commands::connect::local_data_dir;
 use muster_commands::daemon::{self, Endpoint, Locked, host};
 use muster_commands::exit::Failure;
+use muster_commands::node_paths::environments_root;
 use muster_commands::output::print_message;
 use muster_coordinator::{Coordinator, HTTP_PORT};
 use muster_model::ErrorCode;
@@ -97,7 +98,8 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
 
         let address = Some(addresses.grpc.ip()).filter(|address| !address.is_unspecified());
         let membership = Membership { coordinator: endpoint.grpc.clone(), access, address };
-        let agent_config = agent_config(&data, &args.node, membership)?;
+        let agent_config =
+            agent_config(&data, &args.node, membership, |agent| started.node_of_agent(agent))?;
 
         // A restored state has this machine's node, but not the identity of its agent.
         let name = &agent_config.node_name;
@@ -175,6 +177,13 @@ fn announce(endpoint: &Endpoint, data: &std::path::Path, stop: &str) {
         endpoint.pid
     ));
     print_message(format!("  data     {}", data.display()));
+    let environments = environments_root(data);
+    if !environments.starts_with(data) {
+        print_message(format!(
+            "  caches   {}, and images beside it (MUSTER_ENVIRONMENTS moves them)",
+            environments.display()
+        ));
+    }
     print_message(format!("  gRPC     {}", endpoint.grpc));
     print_message(format!("  HTTP     {}/healthz /readyz /metrics", endpoint.http));
     print_message(format!("  gateway  {}", endpoint.gateway));

@@ -4,7 +4,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_agent::agent::{Access, Config, CutOff, EnvironmentOptions, NodeCaches, RuntimeChoice};
+use muster_agent::agent::{
+    Access, Config, CutOff, EnvironmentOptions, KnownNode, NodeCaches, RuntimeChoice,
+};
 use muster_agent::runtime::ShimCommand;
 use muster_commands::args::duration::{DurationError, seconds};
 use muster_commands::args::registries::Registries;
@@ -23,14 +25,28 @@ pub(crate) struct Membership {
 }
 
 /// Builds an agent's configuration from the flags.
+///
+/// The cluster's records find the data on a node by its name, so a data directory keeps that name.
+/// If it has not stored one, `registered_name` returns it for the id of its agent.
 pub(crate) fn agent_config(
     data: &Path,
     node: &Node,
     membership: Membership,
+    registered_name: impl FnOnce(&str) -> Option<NodeName>,
 ) -> Result<Config, Failure> {
+    let kept = match (&node.node_name, KnownNode::read(&data.join(AGENT_DIRECTORY))) {
+        (Some(_), _) | (None, KnownNode::New) => None,
+        (None, KnownNode::Named(name)) => Some(name),
+        (None, KnownNode::OfAgent(agent)) => registered_name(&agent),
+    };
+    let host = default_node_name();
+    let new_host_name = host.clone().ok().filter(|host| kept.as_ref().is_some_and(|it| it != host));
+    if let (Some(kept), Some(host)) = (&kept, &new_host_name) {
+        tracing::info!("the node keeps its name {kept} on the host {host}");
+    }
     let node_name = match &node.node_name {
         Some(name) => NodeName::new(name.clone()),
-        None => default_node_name(),
+        None => kept.map_or(host, Ok),
     };
     let node_name = node_name.map_err(|error| Failure::usage(format!("--node-name: {error}")))?;
 
@@ -47,6 +63,7 @@ pub(crate) fn agent_config(
         coordinator: membership.coordinator,
         access: membership.access,
         node_name,
+        new_host_name,
         address: membership.address,
         overrides,
         environments: EnvironmentOptions {
@@ -137,7 +154,7 @@ fn variables() -> Vec<(String, String)> {
 /// The settings of a node.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Node {
-    /// The node's name. [default: the host name]
+    /// The node's name. [default: the host name at the first start]
     #[arg(long, value_name = "NAME")]
     pub(crate) node_name: Option<String>,
     /// Resources that override or extend the detected ones: cpu=8,nvidia.com/gpu=4.

@@ -133,6 +133,16 @@ impl Started {
         agent.filter(|agent| !agent.is_empty())
     }
 
+    /// Returns the name of the node that an agent has served last. Versions before 0.7 have
+    /// registered one for each of its host names.
+    pub fn node_of_agent(&self, agent: &str) -> Option<muster_model::NodeName> {
+        self.driver.read_applied(|state| {
+            let nodes = state.tables().nodes.iter().map(|(_, node)| node);
+            let own = nodes.filter(|node| node.agent == agent);
+            Some(own.max_by_key(|node| (node.phase.is_ready(), node.created))?.name.clone())
+        })
+    }
+
     /// Waits until the coordinator has been idle for `timeout`: no requests, no watchers and no
     /// unfinished jobs. Never returns if `timeout` is `None`.
     pub async fn idle(self, timeout: Option<Duration>) {

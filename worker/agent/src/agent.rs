@@ -49,7 +49,7 @@ pub use daemon::{Agent, Error};
 pub use enrol::{Error as EnrolError, MissingCertificate};
 pub use environments::{EnvironmentOptions, Error as ImagesError, MappedImages, gpu_target};
 pub use health::InvalidHealthCheck;
-pub use identity::take_over_node;
+pub use identity::{KnownNode, take_over_node};
 pub use image_puller::{ImagePuller, images_folder};
 pub use link::InvalidAddress;
 pub use muster_model::annotations::RuntimeChoice;

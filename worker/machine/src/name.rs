@@ -7,7 +7,15 @@ use muster_model::{NameError, NodeName};
 /// # Errors
 /// When the result is not a valid node name.
 pub fn default_node_name() -> Result<NodeName, NameError> {
-    let host = rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase();
+    node_name_of(&rustix::system::uname().nodename().to_string_lossy())
+}
+
+/// Like [`default_node_name`], for any host name.
+///
+/// # Errors
+/// When the result is not a valid node name.
+pub fn node_name_of(host: &str) -> Result<NodeName, NameError> {
+    let host = host.to_ascii_lowercase();
     let clean: String =
         host.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
     NodeName::new(clean.trim_matches(['-', '.']))

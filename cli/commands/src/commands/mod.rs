@@ -388,7 +388,7 @@ pub fn run(global: &Global, command: Command, daemons: Daemons) -> Result<ExitCo
         Command::Logout => client(login::logout()),
         Command::Whoami(output) => client(login::who_am_i(global, output.output)),
         Command::Members(args) => client(members::run(global, &args)),
-        Command::Nodes(args) => client(nodes::run(global, &args, daemons)),
+        Command::Nodes(args) => client(nodes::run(global, args, daemons)),
         Command::Debug(args) => client(debug::run(global, &args)),
         Command::Status(output) => client(status::run(global, output.output)),
     }

@@ -7,6 +7,7 @@ mod check;
 mod drain;
 mod maintenance;
 mod only_copies;
+mod renamed;
 
 use std::process::ExitCode;
 
@@ -22,7 +23,7 @@ use crate::output::{TableOptions, print_list};
 
 pub(super) async fn run(
     global: &Global,
-    args: &Nodes,
+    mut args: Nodes,
     daemons: Daemons,
 ) -> Result<ExitCode, Failure> {
     // Check the command line before connecting.
@@ -32,6 +33,19 @@ pub(super) async fn run(
         _ => {}
     }
     let client = connect(global)?;
+    let names = match &mut args.command {
+        Some(NodesCommand::Cordon(nodes)) => &mut nodes.names[..],
+        Some(NodesCommand::Uncordon(args)) => &mut args.nodes.names,
+        Some(NodesCommand::Check(args)) => &mut args.names,
+        Some(NodesCommand::Drain(args)) => &mut args.names,
+        Some(NodesCommand::Maintenance(args)) => &mut args.nodes,
+        Some(NodesCommand::Remove(args)) => std::slice::from_mut(&mut args.name),
+        _ => &mut [],
+    };
+    for name in names {
+        *name = renamed::node_name(&client, name).await?;
+    }
+
     match &args.command {
         Some(NodesCommand::Add(args)) => Box::pin(add::run(&client, args, daemons)).await,
         Some(NodesCommand::Cordon(nodes)) => change::cordon(&client, nodes, true).await,

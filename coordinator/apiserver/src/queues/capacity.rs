@@ -8,7 +8,7 @@ use muster_kinds::queues::{QueueRow, ResourceRow};
 use muster_model::annotations::SPARE;
 use muster_model::queues::{FlavorName, QueueName, SchedulerConfig, show_amount};
 use muster_model::{
-    GpuVendor, ISOLATION_LABEL, Namespace, ResourceName, SchedulingPolicy, UserName,
+    GpuVendor, ISOLATION_LABEL, Namespace, ResourceName, SchedulingPolicy, UserName, has_node_label,
 };
 use muster_proto::v1 as wire;
 use muster_state::{Feature, State};
@@ -72,7 +72,8 @@ pub(crate) fn gpu_models(state: &State) -> Vec<wire::GpuModel> {
 fn node_sizes(state: &State, selector: &BTreeMap<String, String>) -> Vec<wire::NodeSize> {
     let mut sizes = BTreeMap::new();
     for (_, node) in state.tables().nodes.iter() {
-        let is_selected = selector.iter().all(|(key, value)| node.label(key) == Some(value));
+        let labels = if selector.is_empty() { BTreeMap::new() } else { node.all_labels() };
+        let is_selected = selector.iter().all(|(key, value)| has_node_label(&labels, key, value));
         if !is_selected || !node.phase.is_ready() || node.cordoned.is_some() {
             continue;
         }

@@ -94,6 +94,8 @@ pub struct Config {
     pub access: Access,
     /// The node's name, unique in the cluster.
     pub node_name: NodeName,
+    /// The host's name, if the node keeps an earlier one.
+    pub new_host_name: Option<NodeName>,
     /// The address at which other nodes reach this node's replicas. Defaults to the local address
     /// of the route to the coordinator.
     pub address: Option<IpAddr>,

@@ -109,6 +109,7 @@ pub enum Error {
 pub struct Agent {
     hello: Arc<Mutex<wire::Hello>>,
     identity: Identity,
+    node_name: muster_model::NodeName,
     replicas: Replicas,
     runtime: Arc<dyn Runtime>,
     events: Events,
@@ -462,6 +463,9 @@ impl Agent {
         self.link.set_members(welcome.members);
         if let Err(error) = self.identity.set_cluster(&welcome.cluster) {
             warn!(%error, "the cluster's name could not be stored");
+        }
+        if let Err(error) = self.identity.set_node(&self.node_name) {
+            warn!(%error, "the node's name could not be stored");
         }
         if let Err(error) = self.identity.raise_epoch(welcome.epoch) {
             warn!(%error, "the cluster's epoch could not be stored");

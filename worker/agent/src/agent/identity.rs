@@ -1,4 +1,4 @@
-//! The agent's id and the cluster that its data belongs to.
+//! The agent's id, the name of its node, and the cluster that its data belongs to.
 //!
 //! The id is generated when the data directory is created. It distinguishes the agent from another
 //! machine that uses the same node name. An agent that connects to the wrong cluster is refused
@@ -11,10 +11,14 @@ use std::sync::Arc;
 
 use muster_agent_core::FencingPromise;
 use muster_disk::{Durability, write_reserved};
-use muster_model::Millis;
+use muster_model::{Millis, NodeName};
 use muster_shim::machine::random;
+use muster_trust::Subject;
+use muster_trust::paths::IDENTITY_FILE;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+
+const FILE_NAME: &str = "identity.json";
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct IdentityFile {
@@ -25,6 +29,9 @@ struct IdentityFile {
     epoch: u64,
     #[serde(default)]
     agent: String,
+    /// The name under which the node was last admitted. Versions before 0.7 do not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    node: Option<NodeName>,
     #[serde(default)]
     agreed: FencingAgreement,
     /// The port on which the agent last served other agents.
@@ -71,6 +78,39 @@ pub(super) struct KnownCluster {
     pub(super) epoch: u64,
 }
 
+/// What an agent's directory says about its node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KnownNode {
+    /// The agent has not joined a cluster.
+    New,
+    Named(NodeName),
+    /// An agent before 0.7 has registered a node under this id, and has no certificate.
+    OfAgent(String),
+}
+
+impl KnownNode {
+    /// Reads an agent's directory without changing it. Files that cannot be used say nothing here,
+    /// because the agent reports them when it starts.
+    pub fn read(data: &Path) -> Self {
+        let text = |name: &str| fs::read_to_string(data.join(name)).ok();
+        let certificate =
+            text(IDENTITY_FILE).and_then(|pem| muster_trust::Identity::from_pem(&pem).ok());
+        if let Some(certificate) = certificate
+            && let Subject::Agent { node, .. } = certificate.subject()
+            && let Ok(name) = NodeName::new(node.clone())
+        {
+            return Self::Named(name);
+        }
+        match text(FILE_NAME).and_then(|json| serde_json::from_str(&json).ok()) {
+            Some(IdentityFile { node: Some(name), .. }) => Self::Named(name),
+            Some(IdentityFile { cluster, agent, .. }) if !cluster.is_empty() => {
+                Self::OfAgent(agent)
+            }
+            _ => Self::New,
+        }
+    }
+}
+
 /// Makes the agent of a data directory the one that has registered its node, unless it has already
 /// joined a cluster under another id. Returns whether the agent has that id now.
 ///
@@ -93,7 +133,7 @@ impl Identity {
     /// When the file cannot be read or written, or is damaged. A damaged file is not replaced,
     /// because an agent with a new id could not claim its node name.
     pub(super) fn load(data: &Path) -> io::Result<Self> {
-        let path = data.join("identity.json");
+        let path = data.join(FILE_NAME);
         let stored: IdentityFile = match fs::read(&path) {
             Ok(bytes) => {
                 serde_json::from_slice(&bytes).map_err(|error| damaged_error(&path, &error))?
@@ -128,6 +168,15 @@ impl Identity {
         }
         cluster.clone_into(&mut self.stored.cluster);
         cluster.clone_into(&mut self.known_cluster.lock().uid);
+        self.store()
+    }
+
+    /// Stores the name under which the node has been admitted.
+    pub(super) fn set_node(&mut self, name: &NodeName) -> io::Result<()> {
+        if self.stored.node.as_ref() == Some(name) && !self.is_dirty {
+            return Ok(());
+        }
+        self.stored.node = Some(name.clone());
         self.store()
     }
 

@@ -71,14 +71,15 @@ pub(super) async fn label(global: &Global, args: &NodeChanges) -> Result<ExitCod
     let changes: Vec<LabelChange> = parse(&args.changes)?;
     let removes = changes.iter().all(|change| change.value.is_none());
     let changes = changes.into_iter();
+    let client = connect(global)?;
     let request = api::LabelNodeRequest {
-        name: args.name.clone(),
+        name: super::renamed::node_name(&client, &args.name).await?,
         changes: changes.map(|c| api::LabelChange { key: c.key, value: c.value }).collect(),
         overwrite: args.overwrite,
         brief: is_brief(args),
         ..api::LabelNodeRequest::default()
     };
-    let reply = connect(global)?.label_node(request).await?;
+    let reply = client.label_node(request).await?;
     let action = match (reply.changed, removes) {
         (false, _) => "not labeled",
         (true, true) => "unlabeled",
@@ -90,14 +91,15 @@ pub(super) async fn label(global: &Global, args: &NodeChanges) -> Result<ExitCod
 pub(super) async fn taint(global: &Global, args: &NodeChanges) -> Result<ExitCode, Failure> {
     let changes: Vec<TaintChange> = parse(&args.changes)?;
     let removes = changes.iter().all(|change| matches!(change, TaintChange::Remove { .. }));
+    let client = connect(global)?;
     let request = api::TaintNodeRequest {
-        name: args.name.clone(),
+        name: super::renamed::node_name(&client, &args.name).await?,
         changes: changes.into_iter().map(to_wire).collect(),
         overwrite: args.overwrite,
         brief: is_brief(args),
         ..api::TaintNodeRequest::default()
     };
-    let reply = connect(global)?.taint_node(request).await?;
+    let reply = client.taint_node(request).await?;
     let action = match (reply.changed, removes) {
         (false, _) => "not tainted",
         (true, true) => "untainted",

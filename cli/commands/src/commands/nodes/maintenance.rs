@@ -32,7 +32,7 @@ pub(crate) struct Maintenance {
     duration: Duration,
     /// The names of the nodes. [default: all]
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    nodes: Vec<String>,
+    pub(super) nodes: Vec<String>,
     /// Only the nodes with these labels.
     #[arg(short = 'l', long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = label)]
     selector: Vec<(String, String)>,

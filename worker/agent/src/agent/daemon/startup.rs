@@ -161,6 +161,7 @@ impl Agent {
             accepts_outputs: false,
             pending_orders: wire::Orders::default(),
             data: config.data,
+            node_name: config.node_name,
             disk_full: false,
             promise,
             lease_tracker,
@@ -520,6 +521,9 @@ fn all_reduces(
 fn hello(config: &Config, address: String, machine: &Machine) -> wire::Hello {
     let mut labels = machine.labels.clone();
     labels.insert("kubernetes.io/hostname".into(), config.node_name.to_string());
+    if let Some(host) = &config.new_host_name {
+        labels.insert(muster_model::annotations::HOST_NAME.into(), host.to_string());
+    }
     labels.insert(muster_model::annotations::SERVICES.into(), "true".into());
     wire::Hello {
         node_name: config.node_name.to_string(),

@@ -64,7 +64,7 @@ impl Layout {
     fn selects(&self, node: &LabelledNode) -> bool {
         self.node_selector.iter().all(|text| {
             let Some((key, value)) = text.split_once('=') else { return false };
-            node.labels.get(key).is_some_and(|own| own == value)
+            muster_model::has_node_label(&node.labels, key, value)
         })
     }
 }
