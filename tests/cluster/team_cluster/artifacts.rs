@@ -145,6 +145,46 @@ fn imported_and_cached_artifacts_travel_within_their_team_and_are_deleted_with_t
 
 #[test]
 #[ignore = "long: starts a cluster of its own"]
+fn merging_the_parts_of_a_step_opens_no_private_folder() {
+    let Some(cluster) = up(&["--capacity=cpu=1"]) else { return };
+    cluster.admin(&["account", "map", "bob", "--to=bob", "--uid=61002"]).ok();
+    let shard = r#"mkdir -p "$0/inner"; chmod 755 "$0/inner"; echo public > "$0/inner/rank-$RANK""#;
+    let gang = ShellPipeline::new("gang").step("train", &[], shard).ranks(2).cpus(1);
+
+    // Runs the step, and changes the part that is merged first as a job that moves folders could.
+    let prepare = |name: &str, change: &str| {
+        start(&cluster, name, &gang, &["--no-cache"]).ok();
+        let written = artifact(&cluster, name, "train");
+        let uri = written["uri"].as_str().unwrap().to_owned();
+        let first = if written["nodes"][0] == "node-1" { NODE_1 } else { NODE_2 };
+        let data = cluster.machines.data(first);
+        let script = format!(
+            "cd $(find {} -path '*{uri}'); echo secret > inner/notes; chmod 644 inner/notes
+            chown 61002 inner; chmod 700 inner; {change}",
+            data.display()
+        );
+        cluster.shell_on(first, &script).ok();
+        uri
+    };
+
+    prepare("whole", "chown 61002 .. .");
+    let refused = cluster.muster(&["cp", "run://whole/train/out", "whole"]);
+    assert!(refused.code == 3 && refused.stderr.contains("Unix account"), "{refused:?}");
+
+    let uri = prepare("nested", "");
+    let copied = cluster.muster(&["cp", "run://nested/train/out", "nested"]);
+    assert_eq!(cluster.shell("grep -rs secret nested || :").ok().stdout, "", "{copied:?}");
+    let reader = ShellPipeline::new("reader")
+        .importer("data", &uri)
+        .step("read", &["data"], r#"cat "$1/inner/notes" || :; touch "$0""#)
+        .on("node-1");
+    start(&cluster, "reader", &reader, &[]).ok();
+    let read = output(&cluster, "reader", "read");
+    assert!(read.contains("Permission denied"), "{read}");
+}
+
+#[test]
+#[ignore = "long: starts a cluster of its own"]
 fn the_files_of_all_ranks_reach_later_steps_and_the_workspace_stays_on_one_node() {
     let Some(cluster) = up(&["--capacity=cpu=1"]) else {
         return;

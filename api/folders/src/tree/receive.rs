@@ -27,6 +27,20 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A copy has no set-user-ID or set-group-ID programs.
 const FILE_MODE_MASK: u32 = 0o777;
 const DIRECTORY_MODE_MASK: u32 = 0o3777;
+/// With these bits, every account can list and enter a directory.
+const PUBLIC_MODE: u32 = 0o055;
+/// The rights of a directory's group and of all others.
+const NON_OWNER_MODE: u32 = 0o077;
+
+/// Which owner and mode a directory gets that several streams have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Overlap {
+    /// Those of the last stream.
+    Last,
+    /// Those that keep the entries of each stream from the accounts that could not reach them. The
+    /// transfer fails if there are none. This applies only to root, which keeps owners.
+    Strictest,
+}
 
 /// What has been received.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -43,6 +57,9 @@ pub struct Staging {
     path: PathBuf,
     target: PathBuf,
     summary: Summary,
+    overlap: Overlap,
+    /// Whether a stream has been received.
+    has_tree: bool,
 }
 
 impl Staging {
@@ -65,7 +82,20 @@ impl Staging {
         let mut builder = tempfile::Builder::new();
         builder.prefix(&prefix).permissions(Permissions::from_mode(0o700));
         let path = builder.tempdir_in(parent).map_err(Error::io(parent))?.keep();
-        Ok(Self { path, target: target.to_owned(), summary: Summary::default() })
+        Ok(Self {
+            path,
+            target: target.to_owned(),
+            summary: Summary::default(),
+            overlap: Overlap::Last,
+            has_tree: false,
+        })
+    }
+
+    /// Sets the rule for directories that several streams have.
+    #[must_use]
+    pub fn with_overlap(mut self, overlap: Overlap) -> Self {
+        self.overlap = overlap;
+        self
     }
 
     /// Adds the tree in a stream. Of entries with the same path, the earlier one stays.
@@ -83,9 +113,10 @@ impl Staging {
             summary: &mut self.summary,
             path: PathBuf::new(),
             keeps_owners: rustix::process::geteuid().is_root(),
+            overlap: self.overlap,
         };
         let root = open_directory(CWD, self.path.as_os_str()).map_err(Error::io(&self.path))?;
-        if let Err(source) = writer.write_entries(&root, 0) {
+        if let Err(source) = writer.write_entries(&root, self.has_tree, 0) {
             return Err(match source.kind() {
                 ErrorKind::UnexpectedEof => Error::Incomplete,
                 ErrorKind::InvalidData => Error::Damaged,
@@ -96,6 +127,7 @@ impl Staging {
         if !writer.input.fill_buf().is_ok_and(<[u8]>::is_empty) {
             return Err(Error::Damaged);
         }
+        self.has_tree = true;
         Ok(self)
     }
 
@@ -186,30 +218,39 @@ struct Writer<'s> {
     /// The entry that is being written, relative to the tree.
     path: PathBuf,
     keeps_owners: bool,
+    overlap: Overlap,
 }
 
 impl Writer<'_> {
-    fn write_entries(&mut self, directory: &File, depth: usize) -> io::Result<()> {
+    /// `existed` is whether an earlier stream has the directory too.
+    fn write_entries(&mut self, directory: &File, existed: bool, depth: usize) -> io::Result<()> {
         if depth > MAX_DEPTH {
             return Err(too_deep());
         }
+        let is_protected = existed && self.keeps_owners && self.overlap == Overlap::Strictest;
+        let earlier = is_protected.then(|| directory.metadata()).transpose()?;
         // An earlier stream may have made it read-only.
         directory.set_permissions(Permissions::from_mode(0o700))?;
         loop {
             let record = Record::read(self.input)?;
             let kind = Kind::try_from(record.kind).or(Err(ErrorKind::InvalidData))?;
             if kind == Kind::End {
+                let record = match &earlier {
+                    Some(earlier) => strictest(Record::new(Kind::End, b"", earlier), record)?,
+                    None => record,
+                };
                 return self.set_attributes(directory, &record, DIRECTORY_MODE_MASK);
             }
 
             let name = record.file_name()?;
             self.path.push(&name);
             if kind == Kind::Directory {
-                match rustix::fs::mkdirat(directory, &name, Mode::RWXU) {
-                    Ok(()) | Err(Errno::EXIST) => {}
+                let existed = match rustix::fs::mkdirat(directory, &name, Mode::RWXU) {
+                    Ok(()) => false,
+                    Err(Errno::EXIST) => true,
                     Err(error) => return Err(error.into()),
-                }
-                self.write_entries(&open_directory(directory, &name)?, depth + 1)?;
+                };
+                self.write_entries(&open_directory(directory, &name)?, existed, depth + 1)?;
             } else if kind == Kind::File {
                 self.write_file(directory, &name, &record)?;
             } else if kind == Kind::Link {
@@ -285,6 +326,26 @@ impl Writer<'_> {
     }
 }
 
+/// Returns the attributes of a directory that has the entries of two. See [`Overlap::Strictest`].
+fn strictest(earlier: Record, later: Record) -> io::Result<Record> {
+    let is_public = |mode: u32| mode & PUBLIC_MODE == PUBLIC_MODE;
+    if is_public(earlier.mode) {
+        Ok(later)
+    } else if is_public(later.mode) {
+        Ok(earlier)
+    } else if earlier.uid == later.uid {
+        let granted = if earlier.gid == later.gid { earlier.mode } else { 0 };
+        Ok(Record { mode: later.mode & (granted | !NON_OWNER_MODE), ..later })
+    } else {
+        let message = format!(
+            "it is private to the Unix account {} on one node and to {} on another, so its parts \
+             cannot be merged",
+            earlier.uid, later.uid
+        );
+        Err(io::Error::new(ErrorKind::PermissionDenied, message))
+    }
+}
+
 /// Returns whether the target of a link that is `depth` directories below the root leaves the tree.
 fn leads_out(target: &Path, mut depth: usize) -> bool {
     for component in target.components() {
@@ -301,4 +362,27 @@ fn leads_out(target: &Path, mut depth: usize) -> bool {
 fn open_directory(parent: impl AsFd, name: &OsStr) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_merged_directory_is_as_private_as_its_parts() {
+        for (parts, expected) in [
+            ([(1, 1, 0o700), (2, 2, 0o755)], Some((1, 0o700))),
+            ([(1, 1, 0o755), (2, 2, 0o700)], Some((2, 0o700))),
+            ([(1, 1, 0o755), (2, 2, 0o775)], Some((2, 0o775))),
+            ([(1, 1, 0o700), (1, 1, 0o770)], Some((1, 0o700))),
+            ([(1, 1, 0o2770), (1, 1, 0o2770)], Some((1, 0o2770))),
+            ([(1, 1, 0o770), (1, 2, 0o770)], Some((1, 0o700))),
+            ([(1, 1, 0o700), (2, 1, 0o700)], None),
+        ] {
+            let [earlier, later] =
+                parts.map(|(uid, gid, mode)| Record { uid, gid, mode, ..Record::default() });
+            let merged = strictest(earlier, later).ok().map(|it| (it.uid, it.mode));
+            assert_eq!(merged, expected, "{parts:?}");
+        }
+    }
 }

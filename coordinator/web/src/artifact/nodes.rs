@@ -146,6 +146,9 @@ impl<'a> NodeRequest<'a> {
         match survey.locate(folder) {
             Whereabouts::Whole(nodes) => Ok(nodes[0]),
             Whereabouts::Spread(nodes) => {
+                for node in &nodes {
+                    self.require_owner(*node, survey.owner(*node, folder))?;
+                }
                 let copied = survey.copy_to(nodes[0], folder).await;
                 copied.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))?;
                 // The copy need not have the owner of this node's part.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use muster_blobs::{BlobRequest, Chunks, Collection, Selection, Source};
 use muster_disk::Durability;
-use muster_folders::tree::{self, Staging, Summary};
+use muster_folders::tree::{self, Overlap, Staging, Summary};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tonic::Status;
@@ -32,13 +32,18 @@ pub(super) async fn fetch_tree(
     durability: Durability,
 ) -> Result<Summary, tree::Error> {
     let internal = |error: &dyn std::error::Error| Status::internal(error.to_string());
+    // Any job of a namespace can move another user's directory into the folder of a step.
+    let overlap = match name {
+        TreeName::Step { .. } => Overlap::Strictest,
+        TreeName::Data(_) => Overlap::Last,
+    };
     let name = serde_json::to_string(name).map_err(|error| internal(&error))?;
     let selection = Selection::Name(name);
     let request = BlobRequest { collection: Collection::Tree, selection, offset: 0 };
 
     let target = target.to_owned();
     let staging = spawn_blocking(move || Staging::new(&target)).await;
-    let mut staging = staging.map_err(|error| internal(&error))??;
+    let mut staging = staging.map_err(|error| internal(&error))??.with_overlap(overlap);
     for source in sources {
         let response = tokio::time::timeout(tree::STALL_TIMEOUT, source.get(request.clone())).await;
         staging = staging.receive(response.or(Err(tree::Error::Stalled))??).await?;
