@@ -188,6 +188,8 @@ pub enum Feature {
     FixedThreads,
     /// Agents that merge what a job has written in the directories of a claim.
     ClaimMerges,
+    /// Agents that copy the files of earlier jobs to the further directories of a claim.
+    EarlierClaimFiles,
     /// Agents that merge the copies of a job's folder.
     FolderMerges,
     /// The annotation that selects GPU models. Older members store it, but ignore it.
@@ -362,7 +364,7 @@ impl Feature {
             | Self::RunNumbers
             | Self::StepTimes
             | Self::NameReuse => Level::V0_6,
-            Self::FindingsOfWeights => Level::V0_7,
+            Self::EarlierClaimFiles | Self::FindingsOfWeights => Level::V0_7,
         }
     }
 
@@ -409,6 +411,7 @@ impl fmt::Display for Feature {
             Self::DataDetails => "the records of logs and data sets on nodes",
             Self::DataRecords => "the records of data on nodes",
             Self::DataSets => "data sets",
+            Self::EarlierClaimFiles => "the files that earlier jobs have left in its claims",
             Self::EarlierMetrics => "the metrics of earlier attempts",
             Self::Downloads => "pinned downloads",
             Self::EfaPorts => "the EFA ports of nodes",
