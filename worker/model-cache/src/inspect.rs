@@ -3,6 +3,7 @@
 mod choice;
 mod companions;
 mod libraries;
+pub(crate) mod onnx;
 mod transformers;
 
 use std::collections::VecDeque;

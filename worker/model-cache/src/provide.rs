@@ -64,6 +64,8 @@ pub struct Node<'a> {
     pub rights: Option<&'a Confinement>,
     /// The newest major version of CUDA that its GPUs run, unless its owner has chosen the vLLM.
     pub cuda_for_vllm: Option<u32>,
+    /// The same, unless its owner has chosen the ONNX Runtime.
+    pub cuda_for_onnx: Option<u32>,
     /// Another node that probably has the models.
     pub peer: Option<Arc<dyn Source>>,
     pub unpack_folder: &'a UnpackFolder<'a>,
@@ -249,6 +251,8 @@ impl<'a> Provider<'a> {
 
             let package =
                 server::install(self.node.store).map_err(|error| unusable(error.into()))?;
+            let runtime = request.onnx_runtime(&inspection, self.node.cuda_for_onnx);
+            inspection.libraries.packages.extend(runtime);
             let pod = &mut spec.role.pod;
             let (engine, warning) = request.engine(pod, &inspection, self.node.cuda_for_vllm)?;
             self.provided.notices.extend(warning);

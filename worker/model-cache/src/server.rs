@@ -212,6 +212,12 @@ impl Request {
         }
     }
 
+    /// Returns the ONNX Runtime that a model needs in place of the one for the node's `cuda`.
+    pub(crate) fn onnx_runtime(&self, model: &Inspection, cuda: Option<u32>) -> Option<String> {
+        // Without a GPU, it gets the usual release on any node.
+        if self.has_gpu { model.libraries.onnx?.requirement(cuda?) } else { None }
+    }
+
     /// Points the container to its model and to the environment that suits it. Returns a warning
     /// if its `runtimeVersion` has no effect.
     pub(crate) fn configure(

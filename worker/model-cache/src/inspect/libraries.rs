@@ -7,6 +7,7 @@ use std::path::Path;
 use muster_pickles::{Modules, ends, ends_of_stream, find, package_name};
 use serde::{Deserialize, Serialize};
 
+use super::onnx::OnnxVersions;
 use super::transformers::{self, Transformers};
 use crate::format::Format;
 use crate::predictor::SERVER_IMPORTS;
@@ -27,6 +28,7 @@ pub(crate) struct Libraries {
     /// The address of the model that an adapter needs.
     pub(crate) base_model: Option<String>,
     pub(crate) transformers: Transformers,
+    pub(crate) onnx: Option<OnnxVersions>,
 }
 
 impl Libraries {
@@ -53,8 +55,9 @@ impl Libraries {
                 let listed = ends(&file.with_file_name("requirements.txt")).unwrap_or_default();
                 found.packages = requirements(&String::from_utf8_lossy(&listed));
             }
+            Format::Onnx => found.onnx = Some(OnnxVersions::read(file)?),
             // These read the files of their earlier versions.
-            Format::Onnx | Format::LightGbm | Format::Alibi => {}
+            Format::LightGbm | Format::Alibi => {}
         }
 
         Ok(found)
@@ -160,7 +163,7 @@ pub(super) fn protobuf_field(mut message: &[u8], number: u64) -> Option<&[u8]> {
     }
 }
 
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
+pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let length = bytes.iter().take(9).position(|byte| byte & 0x80 == 0)? + 1;
     let (digits, rest) = bytes.split_at(length);
     *bytes = rest;

@@ -92,6 +92,7 @@ pub(super) async fn provide(
             isolates_users: shared.config.isolates_users,
             rights: rights.as_ref(),
             cuda_for_vllm: shared.images.cuda_for_builtin_rule(muster_models::VLLM_IMAGE),
+            cuda_for_onnx: shared.images.cuda_for_builtin_rule(muster_models::ONNX_IMAGE),
             peer: peer.as_deref().and_then(|address| shared.images.peer(address)),
             unpack_folder: &|spec, folder, target| {
                 let unpacked = shared.images.materialize_folder(spec, folder, None, target);
