@@ -2,14 +2,17 @@
 //! Kubernetes-style API.
 
 use axum::extract::Request;
-use muster_apimachinery::ApiStatus;
+use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_apiserver::audit::{self, Entry};
-use muster_apiserver::response::{HttpResponse, forbid_buffering};
+use muster_apiserver::response::{self, HttpResponse, forbid_buffering};
 use muster_apiserver::{ReceivedRequest, RestContext};
 use muster_trust::Peer;
 use muster_web::WebService;
 
 use crate::sign_in::{SignInApi, is_callback};
+
+/// The root of the API of Kubeflow's Model Registry.
+const MODEL_REGISTRY_ROOT: &str = "/api/model_registry/";
 
 /// The APIs that share the HTTP port.
 #[derive(Debug, Clone)]
@@ -43,6 +46,10 @@ impl HttpApis {
             self.web.serve(peer, request).await
         } else if muster_kfp_api::is_api_path(path) {
             muster_kfp_api::serve(&self.context, peer, request).await
+        } else if path.starts_with(MODEL_REGISTRY_ROOT) {
+            let message = "Muster does not serve the API of Kubeflow's Model Registry; keep the \
+                versions of a model with `muster model`";
+            response::error(&ApiStatus::new(StatusReason::NotFound, message))
         } else {
             muster_apiserver::serve(&self.context, peer, request).await
         }

@@ -98,3 +98,14 @@ fn a_request_needs_a_valid_token_and_tls() {
     let in_the_clear = reqwest::RequestBuilder::from_parts(client, request);
     server.owner.send(in_the_clear).refused(403, "Forbidden");
 }
+
+#[test]
+fn a_client_of_the_model_registry_is_told_the_alternative() {
+    let server = Server::start();
+    let path = "/api/model_registry/v1alpha3/registered_models";
+    for user in [&server.owner, &server.owner.with_token("unknown")] {
+        let reply = user.get(path);
+        reply.refused(404, "NotFound");
+        assert!(reply.text().contains("`muster model`"), "{}", reply.text());
+    }
+}
