@@ -256,8 +256,8 @@ impl Task {
     }
 }
 
-/// Makes the tasks that follow a group wait for its exit task. The SDK names only the group, because
-/// Kubeflow Pipelines runs the exit task as a part of it.
+/// Makes the tasks that follow a group wait for its exit task. The SDK names only the group,
+/// because Kubeflow Pipelines runs the exit task as a part of it.
 fn await_exit_tasks(tasks: &mut BTreeMap<String, Task>) {
     let mut exit_tasks: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, task) in &*tasks {

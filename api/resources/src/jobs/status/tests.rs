@@ -74,7 +74,7 @@ fn a_job_is_shown_as_upstream_shows_it() {
           "type": "Running",
           "status": "False",
           "reason": "PyTorchJobRunning",
-          "message": "m",
+          "message": "The job has ended.",
           "lastUpdateTime": "2026-11-23T09:35:26Z",
           "lastTransitionTime": "2026-11-23T09:35:26Z"
         },
