@@ -24,6 +24,7 @@ ATTACHMENTS = {
     "transformers.trainer_callback": ("trainer", "attach"),
     f"lightning.pytorch.{_LIGHTNING_LOGGING}": ("lightning", "attach"),
     f"pytorch_lightning.{_LIGHTNING_LOGGING}": ("lightning", "attach"),
+    "deepspeed.comm.comm": ("deepspeed", "attach"),
     "keras.src.callbacks": ("keras", "attach"),
     "tf_keras.src.callbacks": ("keras", "attach"),
 }

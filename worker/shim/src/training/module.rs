@@ -106,6 +106,7 @@ const OBSERVER_SOURCES: &[(&str, &str)] = &sources![
     "__init__.py",
     "channel.py",
     "collectives.py",
+    "deepspeed.py",
     "hooks.py",
     "keras.py",
     "lightning.py",
@@ -115,6 +116,7 @@ const OBSERVER_SOURCES: &[(&str, &str)] = &sources![
     "reporter.py",
     "samples.py",
     "snapshots.py",
+    "threads.py",
     "trainer.py",
     "waiting.py"
 ];
