@@ -240,6 +240,7 @@ const SECTIONS: [Section; 5] = [
             ("MUSTER_LAUNCHER", "In an MPI Launcher: what `muster rsh` knows about it"),
             ("MUSTER_RSH_SEND", "The variables that `muster rsh` sends in place of `mpirun`"),
             ("MUSTER_RSH_FOLLOW", "Makes `muster rsh` start in the counterpart of its directory"),
+            ("MUSTER_RSH_WATCH", "Where `muster rsh` reports the failure of a daemon"),
             ("MUSTER_ENVIRONMENT_DIR", "In an MPI job: the directory of the replica's environment"),
             (
                 "MUSTER_RECORD_SOCKET",

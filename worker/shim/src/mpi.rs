@@ -5,13 +5,15 @@
 pub(crate) mod host_name;
 pub(crate) mod launcher;
 pub(crate) mod lost_daemons;
+mod watched_run;
 
 use muster_model::{HOSTFILE, LaunchSpec};
 
 pub use launcher::{
     DEVICE_VARIABLES, ENVIRONMENT_DIR_VARIABLE, LAUNCHER_VARIABLE, LauncherFacts, MPI_LAUNCHERS,
 };
-pub use lost_daemons::{DaemonFailure, watch_daemon};
+pub use lost_daemons::{DaemonFailure, DaemonWatch, WATCH_VARIABLE};
+pub use watched_run::{RunEnd, run_watched};
 
 /// Whether the replica is the one that runs `mpirun`.
 pub(crate) fn is_launcher(spec: &LaunchSpec) -> bool {

@@ -13,16 +13,15 @@ mod launcher;
 mod mpirun;
 mod setup;
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::net::Ipv4Addr;
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use muster_client::api;
 use muster_client::api::exec_end::How;
-use muster_shim::mpi::{DaemonFailure, watch_daemon};
+use muster_shim::mpi::{DaemonFailure, DaemonWatch, RunEnd, WATCH_VARIABLE, run_watched};
 use muster_shim::{AGENT_SOCKET, BINARY_VARIABLE};
 use uuid::Uuid;
 
@@ -55,7 +54,7 @@ pub(super) fn run(all_words: &[String]) -> Result<ExitCode, Failure> {
     let call = match (words, &launcher) {
         ([option, name, program, words @ ..], Some(launcher)) if option == "--as" => {
             if name != "ssh" {
-                return Err(execute(name, &mut mpirun::command(launcher, program, words)));
+                return run_mpirun(launcher, name, mpirun::command(launcher, program, words));
             }
             match arguments::parse(words) {
                 Ok(call) if !call.needs_ssh && launcher.is_job_host(&call.host)? => call,
@@ -79,7 +78,9 @@ pub(super) fn run(all_words: &[String]) -> Result<ExitCode, Failure> {
     }
 
     let watch = match (launcher.module_dir(), launcher.variable(BINARY_VARIABLE)) {
-        (Some(folder), _) if is_watching => watch_daemon(folder.as_ref())?,
+        (Some(folder), _) if is_watching => {
+            DaemonWatch::of_remote_shell(folder.as_ref(), launcher.variable(WATCH_VARIABLE))?
+        }
         // Open MPI 5 kills its remote shells when it has lost a daemon. Behind a shell, this
         // command survives to report the loss.
         (Some(_), Some(muster)) if call.runs("prted") || call.runs(INTEL_DAEMON) => {
@@ -91,20 +92,42 @@ pub(super) fn run(all_words: &[String]) -> Result<ExitCode, Failure> {
     client(run_remotely(call, Some(launcher), watch))
 }
 
+/// Runs `mpirun` or another launcher, and fails if it has lost a daemon.
+fn run_mpirun(launcher: &Launcher, name: &str, mut command: Command) -> Result<ExitCode, Failure> {
+    let folder = match launcher.module_dir() {
+        Some(folder) if !command.get_program().is_empty() => folder,
+        _ => return Err(execute(name, &mut command)),
+    };
+    command.arg0(name);
+    match run_watched(command, folder.as_ref(), launcher.facts.shim_pid) {
+        Ok(RunEnd::Code(code)) => Ok(code.into()),
+        Ok(RunEnd::LostDaemon) => {
+            print_message(format!(
+                "error: {name} has lost the daemon of a Worker, so its ranks have not finished"
+            ));
+            Ok(ExitCode::FAILURE)
+        }
+        Err(error) => Err(cannot_run(name, &error)),
+    }
+}
+
 /// Replaces this process, or returns why it cannot.
 fn execute(name: &str, command: &mut Command) -> Failure {
     if command.get_program().is_empty() {
         return Failure::usage(format!("{name} is not installed")).with_exit(NOT_FOUND_EXIT);
     }
-    let error = command.arg0(name).exec();
+    cannot_run(name, &command.arg0(name).exec())
+}
+
+fn cannot_run(name: &str, error: &io::Error) -> Failure {
     Failure::usage(format!("cannot run {name}: {error}")).with_exit(NOT_FOUND_EXIT)
 }
 
-/// `watch` is the connection on which the failure of the command is reported to the shim.
+/// `watch` is the connection on which the failure of the command is reported.
 async fn run_remotely(
     call: Call,
     launcher: Option<Launcher>,
-    watch: Option<UnixStream>,
+    watch: Option<DaemonWatch>,
 ) -> Result<ExitCode, Failure> {
     let (agent, from) = rank_environment().ok_or_else(|| {
         Failure::usage("muster rsh only works in the ranks of a job; use `muster exec` elsewhere")
@@ -145,10 +168,10 @@ async fn run_remotely(
     };
     let input = Input { stdin, signals: Signals::take(false)? };
     let ended = program::run(&Transport::Agent(agent), &open, input, None).await;
-    if let Some(mut watch) = watch
+    if let Some(watch) = watch
         && let Some(failure) = ended.as_ref().map_or(Some(DaemonFailure::Error), daemon_failure)
     {
-        watch.write_all(&[failure as u8])?;
+        watch.report(failure)?;
     }
     ended.and_then(exit_code).map_err(|failure| failure.with_exit(SSH_FAILURE_EXIT))
 }

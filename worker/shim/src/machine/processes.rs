@@ -45,7 +45,7 @@ pub struct Process {
 
 impl Process {
     /// Returns `None` if the process does not exist or is a zombie.
-    fn read(pid: i32) -> Option<Self> {
+    pub(crate) fn read(pid: i32) -> Option<Self> {
         let ProcessStat { parent, group, started, .. } =
             ProcessStat::read(pid).filter(|stat| stat.state != 'Z')?;
         Some(Self { pid: Pid::from_raw(pid)?, parent, group, started })

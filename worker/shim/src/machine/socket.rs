@@ -34,10 +34,14 @@ pub fn connect(directory: &Path, name: &str) -> io::Result<UnixStream> {
 /// As for connect(2).
 pub fn try_connect(directory: &Path, name: &str) -> io::Result<Option<UnixStream>> {
     let directory = open(directory)?;
-    let address = SocketAddrUnix::new(short_path(&directory, name))?;
+    try_connect_to(&SocketAddrUnix::new(short_path(&directory, name))?)
+}
+
+/// Like [`try_connect`], for any address.
+pub(crate) fn try_connect_to(address: &SocketAddrUnix) -> io::Result<Option<UnixStream>> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let stream = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
-    match rustix::net::connect(&stream, &address) {
+    match rustix::net::connect(&stream, address) {
         Ok(()) => Ok(Some(stream.into())),
         Err(Errno::AGAIN) => Ok(None),
         Err(error) => Err(error.into()),

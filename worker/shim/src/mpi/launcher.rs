@@ -68,6 +68,9 @@ pub struct LauncherFacts {
     pub work_dir: String,
     pub node_address: String,
     pub is_init_container: bool,
+    /// It is 0 if the shim is of 0.6, which a newer `muster rsh` meets during an upgrade.
+    #[serde(default)]
+    pub shim_pid: u32,
     /// Whether several hosts of the host file are on one machine.
     pub hosts_share_machine: bool,
     /// The variables that describe this replica or its node, with their initial values.
@@ -166,6 +169,7 @@ pub(crate) fn add_variables(
         work_dir: work_dir.to_string_lossy().into_owned(),
         node_address: inputs.node.address.clone(),
         is_init_container: init_containers.iter().any(|init| init.name == inputs.container.name),
+        shim_pid: std::process::id(),
         hosts_share_machine: hosts_share_machine(inputs),
         own_variables: environment.iter().filter(|(name, _)| is_own(name)).cloned().collect(),
     };

@@ -47,15 +47,14 @@ impl Supervisor {
     /// Returns the exit status of a Launcher whose command has ended with `status`.
     pub(super) fn check_daemons(&mut self, status: ExitStatus) -> ExitStatus {
         let lost_daemons = self.mpi_host.lost_daemons.as_ref();
-        if !status.is_success()
-            || self.shutdown.is_requested()
-            || !lost_daemons.is_some_and(LostDaemons::any)
+        if self.shutdown.is_requested()
+            || !lost_daemons.is_some_and(|daemons| daemons.any(status.is_success()))
         {
             return status;
         }
         self.control.notice(
-            "mpirun has lost the daemon of a Worker, so the Launcher counts as killed although its \
-             command has succeeded"
+            "mpirun has lost the daemon of a Worker before its ranks had finished, so the Launcher \
+             counts as killed"
                 .into(),
         );
         KILLED

@@ -5,7 +5,9 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 
-use muster_shim::mpi::{ENVIRONMENT_DIR_VARIABLE, LAUNCHER_VARIABLE, LauncherFacts};
+use muster_shim::mpi::{
+    ENVIRONMENT_DIR_VARIABLE, LAUNCHER_VARIABLE, LauncherFacts, WATCH_VARIABLE,
+};
 
 use crate::exit::Failure;
 
@@ -56,7 +58,7 @@ impl Launcher {
     /// One that the job has changed is the job's.
     pub(super) fn is_own(&self, name: &str) -> bool {
         let initial = self.facts.own_variables.get(name).map(String::as_str);
-        [LAUNCHER_VARIABLE, SEND_VARIABLE, FOLLOW_VARIABLE].contains(&name)
+        [LAUNCHER_VARIABLE, SEND_VARIABLE, FOLLOW_VARIABLE, WATCH_VARIABLE].contains(&name)
             || initial.is_some() && initial == self.variable(name)
     }
 
