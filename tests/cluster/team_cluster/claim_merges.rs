@@ -100,7 +100,10 @@ fn all_ranks_resume_from_what_rank_0_has_saved_in_a_claim() {
     let mut files = TeamCluster::NODES.map(|machine| files_on(&cluster, machine));
     files.sort();
     let main = "./out/ckpt-20\n./runs/part/out/ckpt-20\n./undisturbed/out/ckpt-20\n";
-    assert_eq!(files, ["./out/ckpt-10\n./runs/part/out/ckpt-10\n", main]);
+    assert_eq!(
+        files,
+        ["./out/ckpt-10\n./runs/part/out/ckpt-10\n./undisturbed/out/ckpt-20\n", main]
+    );
 
     run(&cluster, "delete undisturbed whole part");
     for machine in TeamCluster::NODES {
@@ -110,6 +113,44 @@ fn all_ranks_resume_from_what_rank_0_has_saved_in_a_claim() {
         let left = || cluster.shell_on(machine, &find).stdout;
         until("the records are deleted with their jobs", || left().is_empty().then_some(()));
     }
+}
+
+/// Runs a shell script in the claim on both nodes. Returns the job's logs and its description.
+fn run_script(cluster: &TeamCluster, name: &str, script: &str) -> (String, String) {
+    let mut job = job(name, "", &[]);
+    for role in ["Master", "Worker"] {
+        let pod = &mut job["spec"]["pytorchReplicaSpecs"][role]["template"]["spec"];
+        pod["containers"][0]["command"][2] = json!(format!("cd /mnt/claim; {script}"));
+    }
+    apply(cluster, &job);
+    cluster.wait_for_phase(name, "Succeeded");
+    let show = |command| run(cluster, &format!("{command} {name}")).stdout;
+    (show("logs"), show("describe"))
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_new_job_gets_the_missing_files_of_a_claim_and_names_those_that_differ() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    prepare(&cluster);
+    let save = "echo same >config; echo $RANK >shard; \
+                [ $RANK = 1 ] || { mkdir out; echo 100 >out/step; ln -s out/step last; }";
+    let (_, description) = run_script(&cluster, "first", save);
+    assert!(!description.contains("different states"), "{description}");
+
+    let resume = "echo rank $RANK resumes from $(cat last shard)";
+    let (logs, description) = run_script(&cluster, "second", resume);
+    for line in ["rank 0 resumes from 100 0", "rank 1 resumes from 100 1"] {
+        assert!(logs.contains(line), "{logs}{description}");
+    }
+    assert!(description.contains(" in shard, and each keeps its own"), "{description}");
+
+    // The job's account cannot put the file there.
+    let second = TeamCluster::NODES[usize::from(!description.contains("and node-1 in"))];
+    let out = cluster.machines.data(second).join("agent/claims/vision/train/out");
+    cluster.shell_on(second, &format!("rm -r {0}; mkdir -m 755 {0}", out.display())).ok();
+    let (_, description) = run_script(&cluster, "third", "true");
+    assert!(description.contains("cannot copy out/step in claim train"), "{description}");
 }
 
 #[test]
@@ -170,15 +211,14 @@ fn the_files_of_a_job_are_found_in_a_claim_that_was_moved() {
 }
 
 /// Starts three nodes, and a job in an image whose two ranks say what the claim has at each start.
-/// Returns the machines of the ranks.
-fn start_in_image(saves: bool) -> Option<(Machines, [usize; 2])> {
+/// Rank 0 writes `file` there. Returns the machines of the ranks.
+fn start_in_image(file: &str) -> Option<(Machines, [usize; 2])> {
     let machines = Machines::start_with(1, &[], 3, &["--runtime", "auto"])?;
     let archive = image_archive(machines.shared(), json!({"Env": ["PATH=/bin"]}));
     let archive =
         archive.inspect_err(|reason| skip!(Package, "there is no image: {reason}")).ok()?;
-    let save = if saves { "[ $RANK = 1 ] || echo saved >/claim/last;" } else { "" };
     let script = format!(
-        "seen=$(cat /claim/last || echo nothing); {save} \
+        "seen=$(cat /claim/last || echo nothing); [ $RANK = 1 ] || echo saved >/claim/{file}; \
          echo rank $RANK on $MUSTER_NODE sees $seen in $MUSTER_GENERATION; sleep 1000"
     );
     let image = archive.to_string_lossy();
@@ -212,7 +252,7 @@ fn restart(machines: &Machines) {
 #[test]
 #[ignore = "long: needs root, and waits until a node counts as lost"]
 fn the_node_that_replaces_a_lost_one_gets_the_files_of_a_claim() {
-    let Some((machines, [_, lost])) = start_in_image(true) else { return };
+    let Some((machines, [_, lost])) = start_in_image("last") else { return };
     let others: Vec<usize> = (0..machines.workstation()).filter(|other| *other != lost).collect();
     machines.net.partition(&[lost], &others);
 
@@ -225,9 +265,9 @@ fn the_node_that_replaces_a_lost_one_gets_the_files_of_a_claim() {
 
 #[test]
 #[ignore = "long: needs root, and waits for agents that do not answer"]
-fn a_firewall_between_the_nodes_holds_back_only_a_job_with_files_in_its_claim() {
-    for saves in [false, true] {
-        let Some((machines, [first, _])) = start_in_image(saves) else { return };
+fn a_firewall_between_the_nodes_holds_back_only_a_job_with_more_than_logs_in_its_claim() {
+    for (file, saves) in [("train.log", false), ("last", true)] {
+        let Some((machines, [first, _])) = start_in_image(file) else { return };
         let others: Vec<usize> = machines.agents().filter(|other| *other != first).collect();
         machines.net.partition(&[first], &others);
         restart(&machines);

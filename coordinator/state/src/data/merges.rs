@@ -8,7 +8,7 @@ use muster_model::{
     GangSpec, MergeOrder, MergePeer, MergeTask, NodeId, Rank, VolumeMount, VolumeSource,
 };
 
-use super::Place;
+use super::{DataRole, Place};
 use crate::folder_copies::{obstacle, peer, restarts_as_gang};
 use crate::level::Feature;
 use crate::record::{Job, Node, Replica, replica_id};
@@ -59,8 +59,25 @@ impl State {
             (sharing > 0).then(|| "only some of them have their claims on shared storage".into())
         });
         // The module copies its checkpoints between the nodes, and a merge would damage them.
-        let task = if earlier.is_none() || self.checkpoints_in_copies(job).is_some() {
+        let task = if self.checkpoints_in_copies(job).is_some() {
             MergeTask::Record
+        } else if earlier.is_none() {
+            // There is nothing to merge yet, but other nodes need the files of earlier jobs.
+            let is_extra = |id: NodeId| {
+                let key = self.claim_key_on(job.key.namespace.as_str(), claim, id);
+                self.tables().data.get(&key).is_some_and(|copy| copy.role == DataRole::Extra)
+            };
+            let can_copy = |node: &Node| node.supports(Feature::EarlierClaimFiles);
+            if obstacle.is_none()
+                && first.name != own.name
+                && is_extra(replica.node)
+                && can_copy(own)
+                && can_copy(first)
+            {
+                MergeTask::Receive(peer(first))
+            } else {
+                MergeTask::Record
+            }
         } else if let Some(reason) = obstacle {
             let speaker = nodes.iter().find(|node| node.supports(Feature::ClaimMerges))?;
             if speaker.name == own.name { MergeTask::Warn { reason } } else { MergeTask::Record }

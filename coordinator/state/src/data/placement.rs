@@ -491,7 +491,7 @@ impl State {
             let content = if is_written_earlier(spec, name) {
                 "starts as a copy of what the earlier steps wrote"
             } else {
-                "is empty at first, and may hold older files of earlier jobs"
+                "gets only the files that it lacks when the job starts"
             };
             warnings.push(format!(
                 "claim {name} is not shared between nodes: {main}, but replicas on other nodes get \

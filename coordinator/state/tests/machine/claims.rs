@@ -673,6 +673,9 @@ fn the_directories_of_a_claim_are_merged_where_a_gang_can_write() {
     assert_eq!(tasks(first), [MergeTask::Record, MergeTask::Record]);
     assert!(matches!(tasks(second)[..], [MergeTask::Collect { .. }, MergeTask::Receive(_)]));
 
+    let [first, _] = merges([("0.7.0", "one"), ("0.7.0", "two")], &mount, |_| ());
+    assert!(matches!(tasks(first)[..], [MergeTask::Record, MergeTask::Receive(_)]));
+
     let [_, with_older_agent] = merges([("0.5.0", "one"), ("0.6.0", "two")], &mount, |_| ());
     assert!(matches!(tasks(with_older_agent)[..], [MergeTask::Warn { .. }]));
 

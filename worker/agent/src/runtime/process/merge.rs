@@ -66,7 +66,7 @@ enum Error {
         human_size(*.needed),
         human_size(*.spare)
     )]
-    NoRoom { needed: u64, spare: u64 },
+    NoRoom { needed: u64, spare: u64, are_logs: bool },
     #[error("node {node} has not handed over the job's checkpoints ({reason})")]
     NoCheckpoints { node: String, reason: String },
     #[error("node {node} cannot reach the agent of another node of the job")]
@@ -88,6 +88,8 @@ struct Merge<'a> {
     allows_root: bool,
     /// Whether the ranks were promised the same files, so that none may start without them.
     is_required: bool,
+    /// Whether the gang has run before, and so may have written files.
+    is_restart: bool,
 }
 
 /// Removes the coordinator's order from a replica's annotations, and returns it.
@@ -124,6 +126,7 @@ pub(super) async fn run(
         checkpoints: order.checkpoints.as_ref(),
         allows_root: chosen.is_some_and(|chosen| chosen.allows_root),
         is_required: false,
+        is_restart: true,
     };
 
     Box::pin(merge.run(&order.task)).await.map_err(|error| match error {
@@ -169,8 +172,10 @@ impl Merge<'_> {
             recording.await?;
         }
 
+        let is_new_node = starts.last.is_none();
         let result = match task {
             MergeTask::Record => Ok(false),
+            MergeTask::Receive(_) if !self.is_restart => Ok(false),
             MergeTask::Warn { reason } => {
                 self.warn(reason).await;
                 Ok(false)
@@ -178,6 +183,12 @@ impl Merge<'_> {
             MergeTask::Collect { members, others } => self.collect(starts, members, others).await,
             MergeTask::Receive(first) => self.receive(starts, first).await,
         };
+        if let (MergeTask::Receive(first), Some(claim), Ok(_)) = (task, &self.copy.claim, &result)
+            && is_new_node
+            && !claim.is_main
+        {
+            Box::pin(self.copy_earlier_files(claim, first)).await;
+        }
         let is_merged = match result {
             // A cluster has TLS on all nodes or on none, so all of them get here.
             Err(error @ Error::NotServed) => {
@@ -186,7 +197,9 @@ impl Merge<'_> {
                 }
                 false
             }
-            Err(error @ Error::NoRoom { .. }) if self.is_required => return Err(error),
+            Err(error @ Error::NoRoom { are_logs: false, .. }) if self.is_required => {
+                return Err(error);
+            }
             // Another attempt would end alike, and the job may not need the files. Nothing has been
             // changed on this node, and if it is the first one, the others change nothing either.
             Err(error @ (Error::NoAnswer { .. } | Error::NoRoom { .. })) => {

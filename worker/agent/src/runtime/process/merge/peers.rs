@@ -16,6 +16,7 @@ use muster_folders::outputs::{DIGEST_TIMEOUT, SEARCH_TIMEOUT};
 use muster_folders::tree::chunks::CHUNK_BYTES;
 use muster_folders::tree::{self, Staging};
 use muster_model::{Fence, MergePeer, Uid};
+use muster_outputs::versions::Versions;
 use muster_service::Backoff;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,8 @@ pub(super) enum Question {
     AnyInventory,
     /// The merged files, or `None` until the node's copy is ready for this start.
     Merged(Fence),
+    /// What a claim had before the job, or `None` until its directory is ready for this start.
+    EarlierFiles(Fence),
     /// The SHA-256 of each file.
     Digests(Vec<OsString>),
     /// A tree with the files, which are named by their positions.
@@ -136,6 +139,13 @@ fn answer(copy: &FolderCopy, question: &Question) -> io::Result<Vec<u8>> {
         Question::MemberInventory(fence) if starts.unpacked == Some(*fence) => {
             Some(copy.inventory()?)
         }
+        Question::EarlierFiles(fence) if starts.last_fence() == Some(*fence) => {
+            let versions = match &copy.claim {
+                Some(claim) if copy.exists() => claim.scan_earlier(&copy.records())?.0,
+                _ => Versions::default(),
+            };
+            Some(Inventory { versions, ..Inventory::default() })
+        }
         Question::AnyInventory if copy.exists() => Some(copy.inventory()?),
         Question::Merged(fence) if starts.last_fence() == Some(*fence) => {
             let mut versions = copy.merged()?;
@@ -189,6 +199,10 @@ impl RemoteCopy {
                 Ok(None) => last_answer = Instant::now(),
                 Err(tree::Error::Transfer(status)) if status.code() == Code::NotFound => {
                     return Err(Error::NotServed);
+                }
+                // An older agent does not know the question.
+                Err(tree::Error::Transfer(status)) if status.code() == Code::InvalidArgument => {
+                    return Err(self.failure(tree::Error::Transfer(status)));
                 }
                 Err(_) if last_answer.elapsed() < UNREACHABLE_TIMEOUT => {}
                 Err(error) => {

@@ -258,7 +258,9 @@ impl Merge<'_> {
         let batches = batches(&all, sources);
         let needed: u64 = batches.iter().map(|batch| batch.bytes).sum();
         if needed > spare.max(ALWAYS_TRIED_BYTES) {
-            return Err(Error::NoRoom { needed, spare });
+            let are_logs =
+                !changes.iter().any(|it| written_claims::may_be_state(&it.path, &it.kind));
+            return Err(Error::NoRoom { needed, spare, are_logs });
         }
 
         let mut files = BTreeMap::new();
@@ -306,7 +308,7 @@ fn batches<'a>(changes: &[&Change], sources: &'a [Option<RemoteCopy>]) -> Vec<Ba
 }
 
 /// The claims may be on a larger disk than the agent's data.
-fn download_directory(copy: &FolderCopy) -> PathBuf {
+pub(super) fn download_directory(copy: &FolderCopy) -> PathBuf {
     match &copy.claim {
         Some(claim) => {
             written_claims::downloads_of(&copy.shared.config.claims, &copy.job).join(&claim.name)

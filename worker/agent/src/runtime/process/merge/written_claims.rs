@@ -1,10 +1,12 @@
 //! Merges what a gang has written in its nodes' directories of a claim, as its folder is merged.
 //!
-//! A claim differs from a copy of a folder in two ways. It holds files of other jobs, which stay
-//! where they are. And `ReadWriteMany` promises all ranks the same files, so a start with such a
-//! claim fails if a merge that is possible in this cluster does not succeed.
+//! A claim differs from a copy of a folder in two ways. It holds files of other jobs, which a merge
+//! leaves alone; see [`earlier_files`]. And `ReadWriteMany` promises all ranks the same files, so a
+//! restart with such a claim fails if a merge that is possible in this cluster does not succeed,
+//! unless the job has written only logs.
 
 mod directory;
+mod earlier_files;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -20,6 +22,7 @@ use muster_disk::optional;
 use muster_model::annotations::PER_NODE;
 use muster_model::data::{ClaimCopy, ClaimMerge};
 use muster_model::{LaunchSpec, MergeTask, Uid};
+use muster_outputs::versions::Kind;
 use muster_privileges::{Account, Confinement, access_files};
 use muster_shim::Failure;
 use tracing::warn;
@@ -123,6 +126,7 @@ impl Task<'_> {
             checkpoints: None,
             allows_root: false,
             is_required: self.order.is_required,
+            is_restart: self.order.first_start.is_some(),
         };
 
         for attempt in 1.. {
@@ -219,15 +223,24 @@ fn create_directory(claim: &ClaimDirectory, chosen: Option<&ReplicaAccount>) -> 
     })?
 }
 
+/// Whether ranks may resume from an entry, which is any file but a log or TensorBoard's events.
+pub(super) fn may_be_state(path: &Path, kind: &Kind) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_log = path.extension().is_some_and(|extension| extension == "log")
+        || name == "log.txt"
+        || name.starts_with("events.out.tfevents.");
+    kind.is_file_or_link() && !is_log
+}
+
 impl Merge<'_> {
     /// Returns `error` if this node has files of the job that all ranks were promised, and that
-    /// other nodes may lack. A job that has written nothing starts alike everywhere.
+    /// other nodes may lack. A job that has written only logs starts alike everywhere.
     pub(super) async fn fail_if_files_are_required(&self, error: Error) -> Result<(), Error> {
         if !self.is_required {
             return Ok(());
         }
         let own = self.copy.blocking(FolderCopy::inventory).await?;
-        let has_files = own.versions.0.values().any(|version| version.kind.is_file_or_link());
+        let has_files = own.versions.0.iter().any(|(path, it)| may_be_state(path, &it.kind));
         if has_files { Err(error) } else { Ok(()) }
     }
 

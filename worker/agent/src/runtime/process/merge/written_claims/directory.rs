@@ -92,23 +92,38 @@ impl ClaimDirectory {
         let record = valid_record(records)?;
         let deliveries = record::deliveries(records)?;
         let records = CopyRecords { history, ..CopyRecords::default() };
+        self.scan_for(&records, |path, absolute, version| {
+            match records.history.merged.0.get(path) {
+                Some(merged) if merged == version => true,
+                _ if is_delivered(&deliveries, path, &version.kind, version.modified) => false,
+                Some(_) => true,
+                None => fs::symlink_metadata(absolute).is_ok_and(|entry| record.covers(&entry)),
+            }
+        })
+    }
 
+    /// Like [`Self::scan`], for what has not changed while the job ran. Anything newer may still be
+    /// incomplete, such as the download of an init container.
+    pub(crate) fn scan_earlier(&self, records: &Path) -> io::Result<(Versions, Vec<PathBuf>)> {
+        let record = valid_record(records)?;
+        self.scan_for(&CopyRecords::default(), |_, absolute, _| {
+            fs::symlink_metadata(absolute).is_ok_and(|entry| !record.covers(&entry))
+        })
+    }
+
+    /// `is_wanted` gets the path of each entry in the claim, its absolute path and its version.
+    fn scan_for(
+        &self,
+        records: &CopyRecords,
+        is_wanted: impl Fn(&Path, &Path, &Version) -> bool + Sync,
+    ) -> io::Result<(Versions, Vec<PathBuf>)> {
         self.access(&[], |root| {
             let mut versions = Versions::default();
             let mut unreadable = Vec::new();
             let mut visit = |found: Found| {
                 let Found { path, version, is_closed, is_sent: is_root, .. } = found;
                 let absolute = root.join(&path);
-                let is_written = match records.history.merged.0.get(&path) {
-                    _ if is_root => false,
-                    Some(merged) if *merged == version => true,
-                    _ if is_delivered(&deliveries, &path, &version.kind, version.modified) => false,
-                    Some(_) => true,
-                    None => {
-                        fs::symlink_metadata(&absolute).is_ok_and(|entry| record.covers(&entry))
-                    }
-                };
-                if !is_written {
+                if is_root || !is_wanted(&path, &absolute, &version) {
                     return Ok(());
                 }
 
@@ -122,7 +137,7 @@ impl ClaimDirectory {
                 Ok(())
             };
             for top in self.tops(root)? {
-                let scan = Scan { root, top: &top, records: &records, is_wanted: Class::is_merged };
+                let scan = Scan { root, top: &top, records, is_wanted: Class::is_merged };
                 scan.run(&mut visit)?;
             }
             Ok((versions, unreadable))
@@ -357,7 +372,7 @@ impl Protection<'_> {
         fs::symlink_metadata(self.root.join(path)).ok()
     }
 
-    fn kind_of(&self, path: &Path, entry: &fs::Metadata) -> Option<Kind> {
+    pub(super) fn kind_of(&self, path: &Path, entry: &fs::Metadata) -> Option<Kind> {
         if entry.is_dir() {
             Some(Kind::Directory)
         } else if entry.is_file() {
