@@ -392,6 +392,8 @@ fn after_a_failure_only_a_rank_that_cannot_run_its_handler_loses_its_grace_perio
         (start("sibling", "--nproc-per-node", "native"), true),
         (start("peer", "--nodes", "native"), true),
         (start("device", "--nproc-per-node", "device"), true),
+        (start("collective", "--nproc-per-node", "collective"), true),
+        (start("upload", "--nproc-per-node", "upload"), false),
         (start("handler", "--nproc-per-node", "handler"), false),
         (start("flag", "--nproc-per-node", "flag"), false),
         (start("timeout", "--nproc-per-node", "timeout"), false),

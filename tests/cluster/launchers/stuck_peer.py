@@ -2,6 +2,7 @@
 
 import ctypes
 import json
+import mmap
 import os
 import signal
 import socket
@@ -35,6 +36,12 @@ def report_collective() -> None:
             time.sleep(1)
 
 
+def finish_upload() -> None:
+    """Releases the main thread from its wait in native code."""
+    time.sleep(SAVE_SECONDS)
+    libc.pthread_mutex_unlock(mutex)
+
+
 if Path("killed").exists():
     sys.exit(0)
 if os.environ["RANK"] == "1":
@@ -54,9 +61,17 @@ mode = sys.argv[1]
 signal.signal(signal.SIGTERM, (lambda *_: None) if mode in ("flag", "timeout") else save)
 libc, mutex = ctypes.CDLL(None), ctypes.create_string_buffer(64)
 libc.pthread_mutex_lock(mutex)
+if mode == "upload":
+    threading.Thread(target=finish_upload).start()
+if mode == "collective":
+    # Stands in for JAX, which has loaded NCCL and has threads that poll.
+    with open("libnccl.so.2", "w+b") as library:
+        library.truncate(1)
+        mapping = mmap.mmap(library.fileno(), 1)
+    threading.Thread(target=time.sleep, args=[600]).start()
 Path("pid").write_text(str(os.getpid()))
 Path("pid").rename("waiting")
-if mode == "native":
+if mode in ("native", "upload", "collective"):
     libc.pthread_mutex_lock(mutex)
 if mode in ("device", "device-handler"):
     threading.Thread(target=report_collective).start()

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::processes;
 
-const OBSERVER_THREAD: &str = "muster-observer";
+pub(crate) const OBSERVER_THREAD: &str = "muster-observer";
 const COMMUNICATION_THREADS: [&str; 6] =
     ["gloo_", "pt_gloo", "pt_nccl", "pt_tcpstore", "NCCL", "cuda"];
 const BACKWARD_THREADS: &str = "pt_autograd";

@@ -2,9 +2,11 @@
 //! handler: Python runs one only in the main thread, between two instructions.
 //!
 //! A rank that waits in a collective of gloo keeps its time, because that wait ends with an error
-//! when a neighbour exits. Its handler then runs, and may save.
+//! when a neighbour exits. Its handler then runs, and may save. So does a rank that waits for another
+//! thread of its own, such as an upload, unless it uses NCCL without torch.
 
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use muster_disk::ProcessStat;
@@ -13,7 +15,7 @@ use muster_model::Millis;
 use rustix::process::Signal;
 
 use super::{Phase, Supervisor};
-use crate::machine::activity::Activity;
+use crate::machine::activity::{Activity, OBSERVER_THREAD};
 use crate::machine::inspection::{self, StartVariables};
 use crate::machine::processes::{self, Process};
 use crate::python_stack::{Reading, StackReader};
@@ -145,6 +147,7 @@ impl Suspect {
             && is_in_same_wait
             && !end.has_worked_since(&start)
             && !inspection::is_in_torch_group(&self.process)
+            && (is_deadlocked(pid) || has_unobserved_collectives(pid))
     }
 }
 
@@ -163,9 +166,37 @@ fn waits_for_device(signals: &Signals, since_signal: Duration) -> bool {
 /// They differ once it has gone on to anything else, such as a handler. A wait with a timeout
 /// does not count: it ends by itself, and the program may then save.
 fn futex_wait(process: &Process) -> Option<String> {
-    let call = fs::read_to_string(format!("/proc/{}/syscall", process.pid.as_raw_pid())).ok()?;
+    endless_wait(Path::new(&format!("/proc/{}", process.pid.as_raw_pid())))
+}
+
+/// Like [`futex_wait`], for the thread with this folder in `/proc`.
+fn endless_wait(thread: &Path) -> Option<String> {
+    let call = fs::read_to_string(thread.join("syscall")).ok()?;
     let mut words = call.split(' ');
     let is_futex = words.next()?.parse() == Ok(nix::libc::SYS_futex);
     let timeout = words.nth(3)?;
     (is_futex && timeout == "0x0").then_some(call)
+}
+
+/// Whether a process has loaded NCCL without torch, as JAX does for its first collective. Nothing
+/// reports whether it waits for one.
+fn has_unobserved_collectives(pid: i32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/maps")).is_ok_and(|maps| {
+        (maps.contains("/libnccl") || maps.contains("/librccl")) && !maps.contains("/libtorch")
+    })
+}
+
+/// Whether all threads of a program wait for each other.
+fn is_deadlocked(pid: i32) -> bool {
+    processes::threads(pid).all(|thread| {
+        let name = fs::read_to_string(thread.join("comm"));
+        name.is_ok_and(|name| name.trim_end() == OBSERVER_THREAD) || awaits_own_thread(&thread)
+    })
+}
+
+/// Whether only another thread of its process can wake a thread.
+fn awaits_own_thread(thread: &Path) -> bool {
+    let operation = endless_wait(thread)
+        .and_then(|call| i32::from_str_radix(call.split(' ').nth(2)?.strip_prefix("0x")?, 16).ok());
+    operation.is_some_and(|operation| operation & nix::libc::FUTEX_PRIVATE_FLAG != 0)
 }
