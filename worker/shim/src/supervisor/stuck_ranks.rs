@@ -2,8 +2,8 @@
 //! handler: Python runs one only in the main thread, between two instructions.
 //!
 //! A rank that waits in a collective of gloo keeps its time, because that wait ends with an error
-//! when a neighbour exits. Its handler then runs, and may save. So does a rank that waits for another
-//! thread of its own, such as an upload, unless it uses NCCL without torch.
+//! when a neighbour exits. Its handler then runs, and may save. So does a rank that waits for
+//! another thread of its own, such as an upload, unless it uses NCCL without torch.
 
 use std::fs;
 use std::path::Path;
