@@ -20,8 +20,8 @@ use crate::output::{SPINNER_DELAY, Spinner, counted, print_message, routine, std
 
 /// The limits for an uploaded folder. Larger data belongs on a volume.
 pub(crate) const FOLDER_LIMITS: Limits = Limits { bytes: 4_000_000_000, entries: 100_000 };
-/// How long a silent node is asked again. By default, a lost one is unreachable after 10 s.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a silent node is asked again before it is left out, as an unreachable one is.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENCE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the progress is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -52,8 +52,7 @@ impl Drop for ProbeFile {
 
 /// Returns whether all nodes share a directory of this machine.
 ///
-/// The result decides where a run writes, so silence does not count as an answer. A node is asked
-/// until it answers or is no longer ready.
+/// The result decides where a run writes, so silence does not count as an answer.
 pub(crate) async fn is_shared(
     client: &Client,
     namespace: &str,
