@@ -9,6 +9,7 @@ import weakref
 from time import monotonic
 
 from . import get_ident, load, report_failure
+from .place import BackwardCalls
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 KEPT_STEPS = 1024
 MAX_FOLLOWERS = 4096
 OLDEST_TORCH = (2, 3)
+# From this version on, Flight Recorder is known to be on by default.
+RECORDING_TORCH = (2, 16)
 
 # Further signals, which the attachments of the frameworks set.
 facts: dict[str, Any] = {}
@@ -72,6 +75,7 @@ class Observer:
     def reset(self) -> None:
         """Forgets the parent's training in a fork, which has no reporting thread."""
         self.progress = Progress()
+        self.backward_calls = BackwardCalls()
         self._is_reporting = False
         self.sampler: Sampler | None = None
         # The rank and the size of the default process group, also after it has been destroyed.
@@ -233,3 +237,17 @@ def attach(torch: Any) -> None:
         join(group)
 
     groups._update_default_pg = update_default_group
+    if version < RECORDING_TORCH:
+        record_collectives(observer, groups)
+
+
+def record_collectives(observer: Observer, groups: Any) -> None:
+    """Turns Flight Recorder on just before a group is made, so that the program's choice wins."""
+    create = groups._new_process_group_helper
+    turn_on = observer.guarded(lambda: load("collectives").turn_recorder_on(observer.torch))
+
+    def create_group(*arguments: Any, **keywords: Any) -> Any:
+        turn_on()
+        return create(*arguments, **keywords)
+
+    groups._new_process_group_helper = create_group

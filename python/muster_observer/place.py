@@ -9,12 +9,16 @@ if TYPE_CHECKING:
     from types import FrameType
     from typing import Any
 
+    # A file, a line number and a function.
+    Line = tuple[str, int, str]
+
 MUSTER_FOLDER = os.path.dirname(os.path.dirname(__file__))
 SYSTEM_PREFIXES = (f"{os.path.dirname(os.__file__)}/", f"{MUSTER_FOLDER}/", "<frozen ")
 LIBRARY_FOLDERS = ("/site-packages/", "/dist-packages/", "/torchinductor_", "<eval_with_key>")
 DECORATORS = ("wrapper", "wrapped", "wrapped_func", "inner", "decorate_context", "compile_wrapper")
 # The files from which a thread waits for a collective.
 WAITING_FILES = ("/torch/distributed/", "/torch/autograd/", "/torch/nn/parallel/")
+MAX_BACKWARD_LINES = 3
 
 
 def is_users(file: str) -> bool:
@@ -42,7 +46,14 @@ def is_launching(innermost: FrameType) -> bool:
 def describe(innermost: FrameType) -> dict[str, Any]:
     """Returns a `muster_health::Place`."""
     frames = stack_of(innermost)
-    files = [frame.f_code.co_filename for frame in frames]
+    return describe_lines(
+        [(it.f_code.co_filename, it.f_lineno, it.f_code.co_name) for it in frames]
+    )
+
+
+def describe_lines(stack: list[Line]) -> dict[str, Any]:
+    """Returns a `muster_health::Place` for a stack that begins with its innermost line."""
+    files = [file for file, _, _ in stack]
 
     own = [index for index, file in enumerate(files) if is_users(file)]
     # A program such as a framework's own command has no code of the user.
@@ -52,11 +63,34 @@ def describe(innermost: FrameType) -> dict[str, Any]:
         if "/torch/" not in file and any(folder in file for folder in LIBRARY_FOLDERS)
     ]
     position = (own or installed or [0])[0]
-    calls = [frame.f_code.co_name for frame in reversed(frames[:position])]
+    calls = [function for _, _, function in reversed(stack[:position])]
     public = [name for name in calls if name[0] not in "_<" and name not in DECORATORS]
     is_loading = any(file.endswith("/torch/utils/data/dataloader.py") for file in files)
     return {
-        "line": f"{os.path.basename(files[position])}:{frames[position].f_lineno}",
+        "line": f"{os.path.basename(files[position])}:{stack[position][1]}",
         "call": public[0] if public and not is_loading else None,
         "is_loading": is_loading,
     }
+
+
+class BackwardCalls:
+    """The lines from which the training thread has been seen to run a backward pass."""
+
+    def __init__(self) -> None:
+        self._places: dict[str, dict[str, Any]] = {}
+
+    def note(self, innermost: FrameType | None) -> None:
+        """Records the line of a thread, if it is waiting for autograd's threads."""
+        if innermost is None or len(self._places) >= MAX_BACKWARD_LINES:
+            return
+        code = innermost.f_code
+        if "/torch/autograd/" in code.co_filename and code.co_name == "_engine_run_backward":
+            found = describe(innermost)
+            self._places[found["line"]] = found
+
+    def describe(self) -> dict[str, Any] | None:
+        """Returns a `muster_health::Place` for an operation that a backward pass has issued."""
+        places = dict(self._places)
+        if not places:
+            return None
+        return {**next(iter(places.values())), "line": " or ".join(places)}

@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]
 import atexit
-import gc
 import os
 import sys
 from time import monotonic, thread_time
 
 from . import allocate_lock, channel, hooks, place, report_failure, start_new_thread
 from .collectives import Counters, FlightRecorder
+from .threads import current_frames, without_gc
 from .waiting import WaitingTime
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from types import FrameType
-    from typing import Any, TypeVar
-
-    Result = TypeVar("Result")
+    from typing import Any
 
 # The shim does not count the work of a thread with this name.
 THREAD_NAME = b"muster-observer"
@@ -49,7 +46,8 @@ class Reporter:
         self._has_launched = False
         self._looked_at = self._moved_at = monotonic()
         self._position: object = None
-        self._groups: list[dict[str, Any]] | None = None
+        # What the thread waits in. None until it has been still for some time.
+        self._waits: dict[str, Any] | None = None
         # Each is held until the thread is to stop, and until it has.
         self._stop = allocate_lock()
         self._stopped = allocate_lock()
@@ -69,7 +67,7 @@ class Reporter:
         if os.getpid() != self._pid or not self._stop.locked():
             return
         if sampler := self._observer.sampler:
-            self._observer.guarded(sampler.finish)()
+            self._observer.guarded(sampler.finish_at_exit)()
         self._stop.release()
         self._stopped.acquire(timeout=STOP_TIMEOUT_SECONDS)
 
@@ -126,10 +124,11 @@ class Reporter:
 
     def _look(self) -> None:
         if self._recorder is None and self._observer.group:
-            self._recorder = FlightRecorder(self._observer.torch)
+            self._recorder = FlightRecorder(self._observer.torch, self._observer.backward_calls)
         counters = self._recorder.counters() if self._recorder else Counters()
         frame = self._frame()
         now = monotonic()
+        self._observer.backward_calls.note(frame)
 
         # With gloo, the counters alone mislead, because collectives finish out of order.
         is_blocked = frame is not None and place.may_wait_for_collective(frame)
@@ -142,11 +141,11 @@ class Reporter:
         if position != self._position:
             self._position = position
             self._moved_at = now
-            self._groups = None
-        elif self._groups is None and self._recorder and now - self._moved_at >= STILL_SECONDS:
+            self._waits = None
+        elif self._waits is None and self._recorder and now - self._moved_at >= STILL_SECONDS:
             # A collection could free a pinned tensor of the program here. That waits for the stuck
             # stream while it holds the GIL, so nothing would be reported any more.
-            self._groups = without_gc(self._recorder.groups) if counters.has_unfinished else []
+            self._waits = without_gc(self._recorder.waits) if counters.has_unfinished else {}
 
     def _send(self) -> None:
         self._sent = self._signals()
@@ -174,7 +173,7 @@ class Reporter:
             "longest_gap": int(self._waiting.longest_step * 1000),
             "still_for": int((self._looked_at - self._moved_at) * 1000),
             "place": place.describe(frame) if frame and self._stop.locked() else None,
-            "groups": self._groups or [],
+            **(self._waits or {}),
             "waiting": self._waiting.summary() if self._sees_waiting else None,
             **(sampler.signals() if sampler else {}),
             **hooks.facts,
@@ -194,24 +193,6 @@ class Reporter:
         variable = os.environ.get("RANK", os.environ.get("OMPI_COMM_WORLD_RANK", ""))
         rank = group[0] if group else int(variable) if variable.isdecimal() else 0
         return {"rank": rank, "membership": membership}
-
-
-def current_frames() -> dict[int, FrameType]:
-    """Python 3.11 before 3.11.9 can deadlock if it collects garbage during this call."""
-    if (3, 11) <= sys.version_info < (3, 11, 9):
-        return without_gc(sys._current_frames)
-    return sys._current_frames()
-
-
-def without_gc(function: Callable[[], Result]) -> Result:
-    """Calls a function while the garbage collector is paused."""
-    if not gc.isenabled():
-        return function()
-    gc.disable()
-    try:
-        return function()
-    finally:
-        gc.enable()
 
 
 def name_thread() -> None:

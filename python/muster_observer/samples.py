@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 import weakref
 from collections import deque
+from time import monotonic, sleep
 
+from . import get_ident
 from .hooks import nothing
 from .replicas import SAMPLED_WEIGHTS, ReplicaSample, evenly_chosen
 from .snapshots import Snapshot
@@ -26,6 +29,9 @@ KEPT_SAMPLES = 8
 # A program may create an optimizer for each step.
 MAX_TRAININGS = 32
 MAX_MODELS = 4
+# How long the end of a process waits for the last copy from a device.
+EXIT_WAIT_SECONDS = 2.0
+EXIT_POLL_SECONDS = 0.002
 
 
 class Sampler:
@@ -113,9 +119,8 @@ class Sampler:
         # An optimizer inside a function is gone before the process ends.
         if self._at_optimizers_end is not None:
             self._at_optimizers_end.detach()
-        # Nothing would read a copy from a device. The finalizer could also keep its memory in use,
-        # because a hook of a parameter may refer to the optimizer.
-        if parameter.is_cpu:
+        # The finalizer would keep a device's memory in use if a parameter refers to the optimizer.
+        if parameter.is_cpu or not any(map(may_refer_to_optimizer, parameters)):
             check = self._observer.guarded(self._check_at_end)
             self._at_optimizers_end = weakref.finalize(optimizer, check, optimizer.param_groups)
 
@@ -144,15 +149,39 @@ class Sampler:
 
     def _check_at_end(self, groups: list[dict[str, Any]]) -> None:
         # A fork has only inherited the finalizer.
-        if os.getpid() == self._pid:
-            # This may run in any thread, and cannot wait for a copy from a device.
-            parameters = [it for it in trainable(groups) if it.is_cpu]
-            self._judge(self._observer.progress.steps, self._snapshot(parameters))
+        if os.getpid() != self._pid:
+            return
+        parameters = trainable(groups)
+        if not self._may_use_device(parameters):
+            parameters = [it for it in parameters if it.is_cpu]
+        self._checks.append((self._observer.progress.steps, self._snapshot(parameters)))
+        # The reporter can show this at once, although the program may make no further step.
+        if all(it.is_cpu for it in parameters):
+            self._judge_arrived()
+
+    def _may_use_device(self, parameters: list[Any]) -> bool:
+        """Whether a finalizer, which Python may call anywhere, can copy from a device."""
+        # After an uncaught exception, the device may be stuck or broken.
+        if get_ident() != self._observer.progress.thread or hasattr(sys, "last_value"):
+            return False
+        # The weights are about to be freed, and only their own stream keeps them from being reused.
+        cuda = self._observer.torch.cuda
+        devices = {it.device for it in parameters if it.is_cuda}
+        return all(cuda.current_stream(it) == cuda.default_stream(it) for it in devices)
 
     def finish(self) -> None:
+        """Checks the final weights, without waiting for a device."""
         if self._at_optimizers_end is not None:
             self._at_optimizers_end()
         self._read_snapshots()
+
+    def finish_at_exit(self) -> None:
+        """Checks the final weights, and waits for their copy. The limit is for a stuck stream."""
+        self.finish()
+        deadline = monotonic() + EXIT_WAIT_SECONDS
+        while self._checks and monotonic() < deadline and not hasattr(sys, "last_value"):
+            sleep(EXIT_POLL_SECONDS)
+            self._read_snapshots()
 
     def _read_snapshots(self) -> None:
         for sample in self._replica_samples:
@@ -160,6 +189,9 @@ class Sampler:
         while self._replica_samples and self._replica_samples[0].is_ready():
             samples = [*self._signals["samples"], self._replica_samples.popleft().result()]
             self._signals["samples"] = samples[-KEPT_SAMPLES:]
+        self._judge_arrived()
+
+    def _judge_arrived(self) -> None:
         while self._checks and self._checks[0][1].is_ready():
             self._judge(*self._checks.popleft())
 
@@ -179,6 +211,13 @@ class Sampler:
 
 def trainable(groups: list[dict[str, Any]]) -> list[Any]:
     return [it for group in groups for it in group["params"] if it.requires_grad]
+
+
+def may_refer_to_optimizer(parameter: Any) -> bool:
+    """Whether a parameter has a hook or an attribute that may do so."""
+    has_hooks = parameter._backward_hooks or parameter._post_accumulate_grad_hooks
+    attributes = vars(parameter).values()
+    return bool(has_hooks) or not all(isinstance(it, (bool, int, float, str)) for it in attributes)
 
 
 def owners(parameters: list[Any], models: list[Any]) -> list[Any]:

@@ -2,6 +2,8 @@
 
 import gc
 import json
+import os
+import pickle
 import signal
 import socket
 import subprocess
@@ -16,9 +18,10 @@ import pytest
 
 import muster_observer
 from muster_observer import snapshots
-from muster_observer.collectives import Counters, FlightRecorder
+from muster_observer.collectives import Counters, FlightRecorder, turn_recorder_on
 from muster_observer.hooks import KEPT_STEPS, Observer, Progress
 from muster_observer.logged import Logger
+from muster_observer.place import BackwardCalls
 from muster_observer.reporter import STILL_SECONDS, Reporter
 from muster_observer.snapshots import Snapshot
 from muster_observer.waiting import WaitingTime
@@ -180,57 +183,136 @@ def test_reading_a_stuck_flight_recorder_collects_none_of_the_programs_garbage()
     counters.has_unfinished = True
     entries = json.dumps([{"input_sizes": [[1]]}] * 2000)
     reporter._recorder = SimpleNamespace(
-        counters=lambda: counters, groups=lambda: [{"begun": len(json.loads(entries))}]
+        counters=lambda: counters, waits=lambda: {"groups": len(json.loads(entries))}
     )
     reporter._frame = lambda: None
     reporter._look()
     reporter._moved_at -= STILL_SECONDS
     reporter._look()
 
-    assert reporter._groups == [{"begun": 2000}]
+    assert reporter._waits == {"groups": 2000}
     assert gpu.freed == 0 and gc.isenabled()
 
 
-def test_what_the_host_has_queued_behind_a_blocked_collective_has_not_begun():
-    def entry(record, group, sequence, name, state):
-        return {
-            "record_id": record,
-            "process_group": [group, ""],
-            "collective_seq_id": sequence,
-            "profiling_name": f"nccl:{name}",
-            "input_sizes": [[2, 3]],
-            "state": state,
-            "retired": state == "completed",
-            "is_p2p": False,
-        }
+TORCH = "/env/site-packages/torch/distributed/distributed_c10d.py"
 
-    entries = [
-        entry(0, "0", 1, "all_reduce", "completed"),
-        entry(1, "1", 1, "all_reduce_barrier", "scheduled"),
-        entry(2, "0", 2, "all_reduce", "scheduled"),
-    ]
+
+def entry(name, state, group="0", sequence=1, calls=(), **fields):
+    """Returns an entry of Flight Recorder that line 18 of a program has issued through `calls`."""
+    frames = [{"filename": TORCH, "line": 1, "name": call} for call in calls]
+    return {
+        "process_group": [group, ""],
+        "collective_seq_id": sequence,
+        "p2p_seq_id": 1,
+        "profiling_name": f"nccl:{name}",
+        "input_sizes": [[2, 3]],
+        "state": state,
+        "retired": state == "completed",
+        "is_p2p": name.startswith(("send", "recv")),
+        "frames": [*frames, {"filename": "/project/train.py", "line": 18, "name": "main"}],
+        **fields,
+    }
+
+
+def recorder_with(entries, backward_calls=None):
+    """Returns the reader of a recorder for two groups. The second has the ranks 4 and 6."""
+    entries = [{**entry, "record_id": index} for index, entry in enumerate(entries)]
     status = {"enqueued": "2", "started": "-1", "completed": "1"}
     status = {f"last_{name}_collective": value for name, value in status.items()}
 
-    def dump(with_entries, _only_active, backend="gloo"):
+    def dump(encode, with_entries, *_options, backend="gloo"):
         found = {"pg_status": {"0": status}, "entries": entries if with_entries else []}
-        return json.dumps(found if backend == "nccl2" else {})
+        return encode(found if backend == "nccl2" else {})
 
-    native = SimpleNamespace(_dump_fr_trace_json=dump, FlightRecorderHook=object)
+    native = SimpleNamespace(
+        _dump_fr_trace_json=partial(dump, json.dumps),
+        _dump_fr_trace=partial(dump, pickle.dumps),
+        FlightRecorderHook=object,
+    )
     world = SimpleNamespace(
-        pg_backend_config={0: "cuda:nccl", 1: "cuda:nccl"}, pg_names={0: "0", 1: "1"}
+        pg_backend_config={0: "cuda:nccl", 1: "cuda:nccl"},
+        pg_names={0: "0", 1: "1"},
+        pg_group_ranks={0: {0: 0, 1: 1}, 1: {4: 0, 6: 1}},
     )
     distributed = SimpleNamespace(distributed_c10d=SimpleNamespace(_world=world))
     torch = SimpleNamespace(_C=SimpleNamespace(_distributed_c10d=native), distributed=distributed)
-    recorder = FlightRecorder(torch)
+    return FlightRecorder(torch, backward_calls or BackwardCalls())
+
+
+def test_what_the_host_has_queued_behind_a_blocked_collective_has_not_begun():
+    recorder = recorder_with(
+        [
+            entry("all_reduce", "completed"),
+            entry("all_reduce_barrier", "scheduled", group="1", calls=["barrier"]),
+            entry("all_reduce", "scheduled", sequence=2),
+        ]
+    )
 
     counters = recorder.counters()
     assert counters.has_unfinished and counters.is_communicating is None
     barrier = {"sequence": 1, "operation": "barrier", "elements": None, "is_on_device": True}
-    assert recorder.groups() == [
-        {"name": "nccl:1", "begun": 1, "unfinished": barrier},
+    place = {"line": "train.py:18", "call": "barrier", "is_loading": False}
+    assert recorder.waits()["groups"] == [
+        {
+            "name": "nccl:1",
+            "begun": 1,
+            "unfinished": {**barrier, "is_queued": False, "place": place},
+        },
         {"name": "nccl:0", "begun": 1, "unfinished": None},
     ]
+
+
+def test_a_collective_is_known_to_be_queued_only_if_starts_are_recorded():
+    for started, is_queued in [(None, False), (9, False), (7, True)]:
+        times = {"time_discovered_started_ns": started, "time_discovered_completed_ns": 9}
+        entries = [entry("all_reduce", "completed", **times), entry("all_reduce", "scheduled")]
+        assert recorder_with(entries).waits()["groups"][0]["unfinished"]["is_queued"] == is_queued
+
+
+def test_a_collective_of_autograds_thread_has_the_line_of_the_backward_pass():
+    calls = BackwardCalls()
+    recorder = recorder_with([entry("all_reduce", "scheduled", frames=[])], calls)
+    calls.note(sys._getframe())
+    assert recorder.waits()["groups"][0]["unfinished"]["place"] is None
+
+    engine = {"sys": sys, "calls": calls}
+    source = "def _engine_run_backward(): calls.note(sys._getframe())"
+    exec(compile(source, "/env/site-packages/torch/autograd/graph.py", "exec"), engine)
+    exec(compile("\n_engine_run_backward()", "/project/train.py", "exec"), engine)
+    assert recorder.waits()["groups"][0]["unfinished"]["place"]["line"] == "train.py:2"
+
+
+def test_only_a_blocking_transfer_names_its_peer():
+    def transfer(*entries):
+        return recorder_with(entries).waits()["transfer"]
+
+    recv = entry("recv 0<-1", "scheduled", group="1", calls=["irecv", "recv"])
+    assert transfer(recv)["blocking"] == {"direction": "recv", "peer": 6}
+    assert transfer(recv)["place"]["line"] == "train.py:18"
+
+    # The older backend marks only the entry that follows a batch as finished.
+    in_batch = entry("recv 0<-1", "scheduled", calls=["irecv", "batch_isend_irecv"])
+    assert transfer(in_batch)["blocking"] is None
+    assert transfer(in_batch, in_batch, entry("coalesced", "scheduled"))["blocking"] is None
+    assert transfer(in_batch, in_batch, entry("coalesced", "completed")) is None
+    assert transfer(in_batch, entry("coalesced", "completed"), recv)["blocking"]["peer"] == 6
+
+
+def test_the_recorder_gets_a_size_only_if_the_program_has_chosen_none(monkeypatch):
+    given = []
+    monkeypatch.setattr(os, "environ", {})
+    monkeypatch.setattr(os, "putenv", lambda *variable: given.append(variable))
+    newer, older = (
+        SimpleNamespace(_C=SimpleNamespace(_distributed_c10d=SimpleNamespace(**names)))
+        for names in ({"_dump_fr_trace": None}, {})
+    )
+    turn_recorder_on(newer)
+    turn_recorder_on(older)
+    assert given == [("TORCH_FR_BUFFER_SIZE", "2000"), ("TORCH_NCCL_TRACE_BUFFER_SIZE", "2000")]
+
+    os.environ["TORCH_NCCL_TRACE_BUFFER_SIZE"] = "0"
+    turn_recorder_on(newer)
+    assert len(given) == 2
 
 
 def test_waiting_counts_only_in_ordinary_steps_of_the_last_minute():
@@ -312,7 +394,7 @@ def test_the_reporter_is_a_real_thread_after_a_library_has_replaced_threads():
 def test_reading_the_frames_does_not_deadlock_with_the_garbage_collector():
     run("""
         import gc, threading
-        from muster_observer.reporter import current_frames
+        from muster_observer.threads import current_frames
         class Node: pass
         for allocations in range(-2, 4):
             gc.set_threshold(700)

@@ -78,6 +78,9 @@ pub struct Signals {
     /// unfinished.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<Group>,
+    /// The point-to-point operation in which its GPU waits. Reported together with `groups`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Transfer>,
     /// `None` if this version of torch does not tell when a process waits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Waiting>,
@@ -160,6 +163,75 @@ pub struct Collective {
     pub elements: Option<u64>,
     /// Whether it runs on a GPU, where a waiting process keeps a core busy.
     pub is_on_device: bool,
+    /// Whether its GPU is known to be still busy with earlier work.
+    #[serde(default)]
+    pub is_queued: bool,
+    /// The line that has issued it. On a GPU, the training thread has usually gone on since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place: Option<Place>,
+}
+
+/// A point-to-point operation on a GPU, or a batch of them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    /// Set for `send` and `recv`. After `isend` or `irecv`, further operations can proceed.
+    pub blocking: Option<BlockingTransfer>,
+    /// The line that has issued it.
+    pub place: Option<Place>,
+}
+
+/// A point-to-point operation that everything later on its GPU waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockingTransfer {
+    pub direction: Direction,
+    /// The other process, by its rank in the default group.
+    pub peer: ProcessRank,
+}
+
+/// Whether a process sends or receives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Direction {
+    Send,
+    Recv,
+}
+
+impl Signals {
+    /// Returns the collectives that have not finished, with the names of their groups.
+    pub fn unfinished(&self) -> impl Iterator<Item = (&str, &Collective)> {
+        let groups = self.groups.iter();
+        groups.filter_map(|group| Some((group.name.as_str(), group.unfinished.as_ref()?)))
+    }
+
+    /// Whether its GPU waits for another process. The training thread may then keep a core busy.
+    pub fn waits_on_device(&self) -> bool {
+        self.transfer.is_some() || self.unfinished().any(|(_, collective)| collective.is_on_device)
+    }
+
+    /// Returns the name of the operation in which it waits, such as `recv from rank 1`.
+    pub fn awaited_operation(&self) -> Option<String> {
+        let Some(transfer) = &self.transfer else {
+            return self.unfinished().next().map(|(_, collective)| collective.operation.clone());
+        };
+        Some(match transfer.blocking {
+            Some(BlockingTransfer { direction: Direction::Send, peer }) => {
+                format!("send to rank {}", peer.0)
+            }
+            Some(BlockingTransfer { direction: Direction::Recv, peer }) => {
+                format!("recv from rank {}", peer.0)
+            }
+            None => "isend or irecv".to_owned(),
+        })
+    }
+
+    /// Returns the line that has issued the operation in which it waits, or else its current line.
+    pub fn awaited_place(&self) -> Option<&Place> {
+        let issued = match &self.transfer {
+            Some(transfer) => transfer.place.as_ref(),
+            None => self.unfinished().next().and_then(|(_, collective)| collective.place.as_ref()),
+        };
+        issued.or(self.place.as_ref())
+    }
 }
 
 /// The time that a process has spent in collectives during its ordinary steps of the last minute.

@@ -30,12 +30,16 @@ impl Fact {
 
     /// Describes a process of a gang that makes no progress.
     pub(crate) fn of_stuck(process: &Process<'_>) -> Self {
-        let place = process.signals.place.as_ref();
-        let fact = match (process.health.state, process.unfinished().next()) {
+        let place = process.signals.awaited_place();
+        let is_queued = process.unfinished().any(|(_, collective)| collective.is_queued);
+        let fact = match (process.health.state, process.signals.awaited_operation()) {
             (ProcessState::Ended, _) => return Self::suspect("has ended"),
             (ProcessState::Stopped(_), _) => Self::suspect("is stopped"),
             (ProcessState::Uninterruptible(_), _) => Self::suspect("waits in the kernel"),
-            (_, Some((_, collective))) => Self::new(format!("waits in {}", collective.operation)),
+            (_, Some(operation)) if is_queued => {
+                Self::suspect(format!("has a GPU that has not reached {operation}"))
+            }
+            (_, Some(operation)) => Self::new(format!("waits in {operation}")),
             _ if place.is_some_and(|place| place.is_loading) => Self::suspect("waits for a batch"),
             _ => Self::new("waits"),
         };

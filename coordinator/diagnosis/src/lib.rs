@@ -60,9 +60,8 @@ pub struct Verdict {
 pub fn judge(gang: &Gang<'_>) -> Verdict {
     let ranks = Ranks::of(gang);
     let stuck = stuck::find(gang, &ranks);
-    let must_restart = stuck.as_ref().is_some_and(|stuck| {
-        gang.hang_after.is_some_and(|hang_after| stuck.duration >= hang_after)
-    });
+    let duration = stuck.as_ref().and_then(|stuck| stuck.duration);
+    let must_restart = duration.zip(gang.hang_after).is_some_and(|(time, limit)| time >= limit);
 
     let findings = [
         stuck.map(|stuck| stuck.finding).or_else(|| slow::find(gang, &ranks)),

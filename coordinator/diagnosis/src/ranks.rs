@@ -22,12 +22,11 @@ impl<'a> Process<'a> {
 
     /// Returns the collectives in which it waits, with the names of their groups.
     pub(crate) fn unfinished(&self) -> impl Iterator<Item = (&'a str, &'a Collective)> + use<'a> {
-        let groups = self.signals.groups.iter();
-        groups.filter_map(|group| Some((group.name.as_str(), group.unfinished.as_ref()?)))
+        self.signals.unfinished()
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
-        !self.has_ended() && self.unfinished().next().is_some()
+        !self.has_ended() && (self.signals.transfer.is_some() || self.unfinished().next().is_some())
     }
 }
 

@@ -12,6 +12,8 @@ use crate::{Gang, deadlock};
 const MIN_STOP: Millis = Millis(10_000);
 const MIN_DEADLOCK: Millis = Millis(20_000);
 const MIN_STALL: Millis = Millis(60_000);
+/// The time without work after which a start is reported. Compilers and downloads do work.
+const MIN_IDLE_START: Millis = Millis(120_000);
 /// A stall lasts this many times as long as the longest earlier gap between two steps.
 const STALL_RATIO: u64 = 10;
 /// A shim notices that a process is idle up to this much later.
@@ -21,8 +23,9 @@ const IDLE_DELAY: Millis = Millis(15_000);
 #[derive(Debug)]
 pub(crate) struct Stuck {
     pub(crate) finding: Finding,
-    /// For how long its cause is known to have lasted.
-    pub(crate) duration: Millis,
+    /// For how long its cause is known to have lasted. `None` if the program may wait on purpose,
+    /// so that no time justifies a restart.
+    pub(crate) duration: Option<Millis>,
 }
 
 pub(crate) fn find(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
@@ -72,7 +75,7 @@ fn stopped(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
         advice: with_stacks(gang, advice),
         replica: Some(process.replica),
     };
-    Some(Stuck { finding, duration: time })
+    Some(Stuck { finding, duration: Some(time) })
 }
 
 fn deadlocked(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
@@ -101,7 +104,7 @@ fn deadlocked(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
         evidence: evidence::rows(groups),
         advice: with_stacks(gang, deadlock.advice),
     };
-    Some(Stuck { finding, duration: time })
+    Some(Stuck { finding, duration: Some(time) })
 }
 
 fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
@@ -111,13 +114,21 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
     // A rank that outlasts the others and waits for none of them has finished its training.
     let is_finishing =
         ranks.all.iter().any(Process::has_ended) && !ranks.all.iter().any(Process::is_waiting);
-    if !ranks.is_one_training || !has_trained || is_finishing {
+    let is_awaited = |process: &Process<'_>| !process.is_waiting();
+    let waits_at_start =
+        ranks.running().any(Process::is_waiting) && ranks.all.iter().any(is_awaited);
+    if !ranks.is_one_training || !(has_trained || waits_at_start) || is_finishing {
         return None;
     }
 
     let since_step = ranks.running().map(|process| process.signals.since_step).min()?;
     let resting = |delay| ranks.running().map(|process| rest_time(process, delay)).min();
-    if since_step < stall_limit(gang, ranks) || resting(IDLE_DELAY)? < limit(gang, MIN_STALL) {
+    let is_long_enough = if has_trained {
+        since_step >= stall_limit(gang, ranks) && resting(IDLE_DELAY)? >= limit(gang, MIN_STALL)
+    } else {
+        resting(IDLE_DELAY)? >= MIN_IDLE_START
+    };
+    if !is_long_enough {
         return None;
     }
 
@@ -142,25 +153,37 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
         Some(process) if is_loading(&process) => {
             "Its DataLoader returns no batch: check the storage, or try `num_workers=0`."
         }
+        Some(process) if process.is_waiting() => {
+            "An earlier kernel does not end. CUDA_LAUNCH_BLOCKING=1 shows its line."
+        }
+        None if ranks.running().any(|process| process.signals.waits_on_device()) => {
+            "All ranks wait for their GPUs: check the network, and the order of the calls. For a \
+             kernel that does not end, CUDA_LAUNCH_BLOCKING=1 shows the rank and the line."
+        }
         None if is_any_waiting => {
             "All ranks wait in collectives: check the network, and the order of the calls."
         }
         _ => "Check what that line waits for, such as another rank, a lock, a file or a server.",
     };
+    let summary = if has_trained {
+        format!("no rank has made a step for {}, and none works", duration(since_step))
+    } else {
+        format!("the training has not begun after {}, and no rank works", duration(since_step))
+    };
     let finding = Finding {
         kind: FindingKind::Stalled,
-        summary: format!("no rank has made a step for {}, and none works", duration(since_step)),
+        summary,
         evidence: evidence::rows(groups),
         advice: with_stacks(gang, advice),
         replica: suspect.map(|process| process.replica),
     };
     // A restart needs proof, and a rank may have worked until it was first seen to be idle.
-    Some(Stuck { finding, duration: since_step.min(resting(Millis(0))?) })
+    Some(Stuck { finding, duration: has_trained.then_some(since_step.min(resting(Millis(0))?)) })
 }
 
 /// Returns for how long a process has done no work, if its shim has noticed that `delay` later.
 fn rest_time(process: &Process<'_>, delay: Millis) -> Millis {
-    if process.unfinished().any(|(_, collective)| collective.is_on_device) {
+    if process.signals.waits_on_device() {
         return process.signals.still_for;
     }
     match process.health.idle_for {

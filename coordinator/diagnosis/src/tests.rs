@@ -1,6 +1,6 @@
 use muster_health::{
-    Collective, Group, Membership, NotFiniteWeights, Place, ProcessHealth, ProcessState,
-    ReplicaGroup, Sample, Signals, Waiting,
+    BlockingTransfer, Collective, Direction, Group, Membership, NotFiniteWeights, Place,
+    ProcessHealth, ProcessState, ReplicaGroup, Sample, Signals, Transfer, Waiting,
 };
 use muster_model::ProcessRank;
 use muster_model::finding::FindingKind::{self, *};
@@ -48,6 +48,8 @@ fn group(name: &str, begun: u64, operation: Option<&str>) -> Group {
         operation: operation.into(),
         elements: None,
         is_on_device: false,
+        is_queued: false,
+        place: None,
     });
     Group { name: name.into(), begun: Some(begun), unfinished }
 }
@@ -137,7 +139,7 @@ fn a_stall_needs_an_idle_rank_and_ten_times_the_longest_gap() {
 }
 
 #[test]
-fn before_the_first_step_only_a_loader_stalls() {
+fn before_the_first_step_a_single_process_stalls_only_in_a_loader() {
     let mut ranks = idle(1, 600);
     ranks[0].signals.steps = 0;
     assert_eq!(found(&ranks), []);
@@ -153,6 +155,112 @@ fn a_rank_that_waits_on_a_gpu_is_not_working() {
     assert_eq!(found(&ranks), []);
     ranks[0].signals.groups[0].unfinished.as_mut().unwrap().is_on_device = true;
     assert_eq!(found(&ranks), [(Stalled, Some(1))]);
+}
+
+fn at(line: &str) -> Option<Place> {
+    Some(Place { line: line.into(), ..Place::default() })
+}
+
+fn rows(processes: &[ProcessHealth]) -> Vec<String> {
+    let evidence = verdict(processes, |_| {}).findings.remove(0).evidence.into_iter();
+    evidence.map(|row| format!("{} {} {}", row.ranks, row.fact, row.place.unwrap())).collect()
+}
+
+/// A training whose ranks spin at a later line while their GPUs wait in an all-reduce.
+fn waiting_on_gpus(seconds: u64, change: impl Fn(usize, &mut Collective)) -> Vec<ProcessHealth> {
+    let mut ranks = idle(2, seconds);
+    for (index, rank) in ranks.iter_mut().enumerate() {
+        rank.idle_for = Millis(0);
+        rank.signals.place = at("train.py:19");
+        rank.signals.groups = vec![group("0", 9, Some("all_reduce"))];
+        let collective = rank.signals.groups[0].unfinished.as_mut().unwrap();
+        collective.is_on_device = true;
+        collective.place = at("train.py:15");
+        change(index, collective);
+    }
+    ranks
+}
+
+#[test]
+fn a_deadlock_on_gpus_names_the_lines_that_have_issued_the_collectives() {
+    let ranks = waiting_on_gpus(30, |rank, collective| {
+        collective.elements = Some([1, 9][rank]);
+        collective.place = at(["train.py:18", "train.py:15"][rank]);
+    });
+    assert_eq!(
+        rows(&ranks),
+        [
+            "rank 0 (n) waits in all_reduce of 1 values train.py:18",
+            "rank 1 (n) waits in all_reduce of 9 values train.py:15"
+        ]
+    );
+    assert!(verdict(&ranks, |_| {}).findings[0].advice.contains("same order"));
+
+    let ranks = waiting_on_gpus(30, |rank, collective| collective.elements = Some([1, 9][rank]));
+    assert!(verdict(&ranks, |_| {}).findings[0].advice.contains("same size"));
+}
+
+#[test]
+fn a_gpu_that_has_not_reached_a_collective_is_the_suspect() {
+    assert_eq!(found(&waiting_on_gpus(61, |_, _| {})), [(Stalled, None)]);
+    let ranks = waiting_on_gpus(61, |rank, collective| collective.is_queued = rank == 1);
+    assert_eq!(found(&ranks), [(Stalled, Some(1))]);
+}
+
+#[test]
+fn sends_and_receives_are_a_deadlock_only_if_no_rank_can_serve_them() {
+    use Direction::{Recv, Send};
+    let waiting_in = |transfers: &[Option<(Direction, u32)>]| {
+        let mut ranks = idle(3, 30);
+        for (rank, transfer) in ranks.iter_mut().zip(transfers) {
+            let blocking = transfer
+                .map(|(direction, peer)| BlockingTransfer { direction, peer: ProcessRank(peer) });
+            rank.signals.groups = vec![group("0", 8, None)];
+            rank.signals.transfer = Some(Transfer { blocking, place: at("train.py:18") });
+        }
+        ranks
+    };
+    assert_eq!(
+        rows(&waiting_in(&[Some((Recv, 1)), Some((Recv, 0))])),
+        [
+            "rank 0 (n) waits in recv from rank 1 train.py:18",
+            "rank 1 (n) waits in recv from rank 0 train.py:18"
+        ]
+    );
+    let ring = waiting_in(&[Some((Send, 1)), Some((Send, 2)), Some((Send, 0))]);
+    assert_eq!(found(&ring), [(Deadlock, Some(0))]);
+
+    let mut with_collective = waiting_in(&[Some((Recv, 1))]);
+    with_collective[1].signals.groups = vec![group("0", 9, Some("all_reduce"))];
+    assert_eq!(found(&with_collective), [(Deadlock, Some(0))]);
+
+    let slow_network = [Some((Send, 1)), Some((Recv, 0))];
+    let slow_last_stage = [Some((Recv, 1)), Some((Recv, 2))];
+    let batch = [Some((Recv, 1)), None];
+    for transfers in [slow_network, slow_last_stage, batch] {
+        assert_eq!(found(&waiting_in(&transfers)), [], "{transfers:?}");
+    }
+}
+
+#[test]
+fn a_start_that_waits_for_an_idle_rank_is_reported_but_never_restarted() {
+    let start = |seconds| {
+        let mut ranks = idle(2, seconds);
+        for rank in &mut ranks {
+            rank.signals.steps = 0;
+        }
+        ranks[1].signals.groups = vec![group("0", 1, Some("all_gather"))];
+        ranks
+    };
+    let judged =
+        |ranks: &[ProcessHealth]| verdict(ranks, |it| it.hang_after = Some(Millis(30_000)));
+    assert_eq!(judged(&start(119)), Verdict::default());
+    assert_eq!(found(&start(120)), [(Stalled, Some(0))]);
+    assert!(!judged(&start(9000)).must_restart);
+
+    let mut compiling = start(9000);
+    compiling[0].idle_for = Millis(0);
+    assert_eq!(found(&compiling), []);
 }
 
 #[test]

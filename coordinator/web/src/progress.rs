@@ -99,8 +99,8 @@ pub(super) fn ranks(view: View<'_>, job: &Job) -> Value {
 
 fn position(process: &ProcessHealth) -> Position {
     let signals = &process.signals;
-    let place = signals.place.as_ref();
-    let collective = signals.groups.iter().find_map(|group| group.unfinished.as_ref());
+    let place = signals.awaited_place();
+    let collective = signals.awaited_operation();
     let is_loading =
         place.is_some_and(|place| place.is_loading) && signals.still_for >= MIN_STILL_TIME;
     let activity = match process.state {
@@ -114,7 +114,7 @@ fn position(process: &ProcessHealth) -> Position {
     };
     Position {
         activity,
-        collective: collective.map(|collective| truncate_text(&collective.operation)),
+        collective: collective.map(|operation| truncate_text(&operation)),
         line: place.map(|place| truncate_text(&place.line)),
         call: place.and_then(|place| place.call.as_deref()).map(truncate_text),
     }

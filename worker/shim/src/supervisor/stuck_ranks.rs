@@ -154,12 +154,10 @@ impl Suspect {
 /// Whether a process has been at one instruction since about the signal, while a collective on a
 /// GPU is unfinished.
 fn waits_for_device(signals: &Signals, since_signal: Duration) -> bool {
-    let mut unfinished = signals.groups.iter().filter_map(|group| group.unfinished.as_ref());
     // The observer notices stillness late, and reports it late.
     let lag = Duration::from_secs(4);
     let still_for = Duration::from_millis(signals.still_for.0);
-    still_for >= IDLE_WINDOW.max(since_signal.saturating_sub(lag))
-        && unfinished.any(|collective| collective.is_on_device)
+    still_for >= IDLE_WINDOW.max(since_signal.saturating_sub(lag)) && signals.waits_on_device()
 }
 
 /// Returns the arguments and the stack pointer of the main thread's wait for a lock or a condition.

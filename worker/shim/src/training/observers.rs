@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use muster_agent_core::training::sanitize_text;
 use muster_disk::ProcessStat;
-use muster_health::{ProcessHealth, ProcessState, Signals};
+use muster_health::{Place, ProcessHealth, ProcessState, Signals};
 use muster_model::{Millis, ProcessRank};
 use serde::Deserialize;
 
@@ -244,13 +244,18 @@ fn bounded(mut signals: Signals) -> Signals {
     signals.samples.truncate(MAX_SAMPLES);
 
     let mut texts: Vec<&mut String> = signals.unshared_folder.iter_mut().collect();
-    if let Some(place) = &mut signals.place {
-        texts.push(&mut place.line);
-        texts.extend(&mut place.call);
-    }
+    let mut places: Vec<&mut Place> = signals.place.iter_mut().collect();
+    places.extend(signals.transfer.as_mut().and_then(|transfer| transfer.place.as_mut()));
     for group in &mut signals.groups {
         texts.push(&mut group.name);
-        texts.extend(group.unfinished.as_mut().map(|collective| &mut collective.operation));
+        if let Some(collective) = &mut group.unfinished {
+            texts.push(&mut collective.operation);
+            places.extend(&mut collective.place);
+        }
+    }
+    for place in places {
+        texts.push(&mut place.line);
+        texts.extend(&mut place.call);
     }
     for text in texts {
         *text = sanitize_text(text);
