@@ -72,9 +72,14 @@ impl FindingKind {
         }
     }
 
+    /// Whether it says that a gang makes no progress.
+    pub fn is_hang(self) -> bool {
+        matches!(self, Self::Deadlock | Self::RankStopped | Self::Stalled)
+    }
+
     /// Whether it is about a wrong result, which remains when the processes have ended.
     pub fn is_about_result(self) -> bool {
-        !matches!(self, Self::Deadlock | Self::RankStopped | Self::Stalled | Self::SlowRank)
+        !self.is_hang() && self != Self::SlowRank
     }
 }
 

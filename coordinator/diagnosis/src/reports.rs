@@ -18,6 +18,10 @@ const SCAN_INTERVAL: Millis = Millis(15_000);
 /// The least time that such a job gets to begin its training.
 const MIN_STARTUP_TIME: Millis = Millis(60_000);
 
+/// How long the finding of a hang outlasts its evidence, unless the gang makes a step. A timeout
+/// ends the collective, but torch may take a further minute to end the process.
+const HANG_AFTERMATH: Millis = Millis(120_000);
+
 /// A program may try its optimizer before it starts to train.
 const MIN_TRAINING_STEPS: u64 = 3;
 
@@ -52,6 +56,16 @@ struct GangReports {
     has_new_reports: bool,
     /// The last time at which a replica could not have reported to this leader.
     last_outage: Timestamp,
+    /// The last time at which the gang was seen deadlocked or stalled.
+    last_hang: Option<Hang>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Hang {
+    kind: FindingKind,
+    at: Timestamp,
+    /// The steps of all processes until then.
+    steps: u64,
 }
 
 /// Decodes a report. Returns `None` if it is too large or malformed.
@@ -95,6 +109,7 @@ impl Reports {
             exited: BTreeSet::new(),
             has_new_reports: false,
             last_outage: now,
+            last_hang: None,
         };
         let gang = self.gangs.entry(key).or_insert_with(new);
         if gang.fence != fence {
@@ -265,9 +280,18 @@ impl GangReports {
         // The ranks that seem stuck may be waiting for one that is missing.
         verdict.findings.retain(|finding| is_complete || finding.kind.is_about_result());
 
+        let processes = self.latest.values().flat_map(|(_, health)| &health.processes);
+        let steps =
+            processes.fold(0, |sum: u64, process| sum.saturating_add(process.signals.steps));
+        let mut kinds = verdict.findings.iter().map(|finding| finding.kind);
+        let hang = kinds.find(|kind| matches!(kind, FindingKind::Deadlock | FindingKind::Stalled));
+        self.last_hang.take_if(|hang| hang.steps != steps || now.since(hang.at) > HANG_AFTERMATH);
+        self.last_hang = hang.map(|kind| Hang { kind, at: now, steps }).or(self.last_hang);
+
         let has_all_results = index.is_some() || accounted == record.gang.size();
         let is_absent = |kind: &FindingKind| {
             is_complete
+                && self.last_hang.is_none_or(|hang| hang.kind != *kind)
                 && (has_all_results || !kind.is_about_result())
                 && verdict.findings.iter().all(|finding| finding.kind != *kind)
         };

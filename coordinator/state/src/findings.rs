@@ -87,6 +87,18 @@ impl FindingRecord {
     }
 }
 
+/// Returns the finding with which the current generation of a gang got stuck, and its time, unless
+/// the gang has recovered.
+pub(crate) fn unresolved_hang(draft: &Draft<'_>, job: JobId) -> Option<(FindingKind, Timestamp)> {
+    let fence = draft.expect_gang(job).fence();
+    // One hang can have several findings, as when a rank stops after a deadlock.
+    let first = draft.expect_status(job).findings.iter().find(|record| {
+        let is_of_gang = record.index.is_none() && record.fence == fence;
+        is_of_gang && record.phase == FindingPhase::Current && record.finding.kind.is_hang()
+    })?;
+    Some((first.finding.kind, first.since))
+}
+
 impl State {
     /// Returns the latest findings of a job, the oldest first.
     pub fn findings(&self, id: JobId) -> impl Iterator<Item = JobFinding> {

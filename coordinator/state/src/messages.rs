@@ -318,7 +318,13 @@ pub(crate) fn node_fault(fault: &MatchedFault) -> String {
 }
 
 pub(crate) fn describe_failure(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
-    let description = describe_exit(draft, job, failure);
+    let mut description = describe_exit(draft, job, failure);
+    // A restart by `hang-after` already says why.
+    if !matches!(failure.status, ExitStatus::Unhealthy { .. })
+        && let Some((kind, _)) = crate::findings::unresolved_hang(draft, job)
+    {
+        description = format!("{} (finding {kind}), and then {description}", kind.headline());
+    }
     match &draft.expect_gang(job).health.fault {
         Some(fault) => format!("{}, and {description}", node_fault(fault)),
         None => description,

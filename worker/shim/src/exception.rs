@@ -10,6 +10,8 @@ const MAX_EXCEPTION_CHARS: usize = 300;
 /// A program that prints more lines than this after a traceback has handled the exception.
 const MAX_TRAILING_LINES: usize = 20;
 const TRACEBACK_HEADER: &str = "Traceback (most recent call last):";
+/// How the runtime of C++ introduces the message of an exception with which it aborts the process.
+const NATIVE_MESSAGE_PREFIX: &str = "  what():  ";
 /// The exceptions that torchrun and accelerate raise when one of their child processes has failed.
 const LAUNCHER_EXCEPTIONS: [&str; 2] = ["ChildFailedError", "subprocess.CalledProcessError"];
 
@@ -39,6 +41,14 @@ impl Tail {
         let mut trailing_lines = 0;
         let mut in_frames = false;
         for line in text.lines().map(without_rank) {
+            // Such an exception is never handled. What follows is its stack, or a launcher's report.
+            if let Some(message) = line.strip_prefix(NATIVE_MESSAGE_PREFIX) {
+                if found.is_none() || trailing_lines > MAX_TRAILING_LINES {
+                    found = Some(message);
+                }
+                trailing_lines = 0;
+                break;
+            }
             // A syntax error has a location but no traceback header.
             if line.ends_with(TRACEBACK_HEADER) || line.starts_with("  File \"") {
                 in_frames = true;
@@ -116,6 +126,18 @@ mod tests {
         for text in ["", "Error: not of Python\n", &(own + &more)] {
             assert_eq!(found(text, 7), None, "{text}");
         }
+    }
+
+    #[test]
+    fn the_exception_with_which_native_code_aborts_is_found() {
+        let abort = "terminate called after throwing an instance of 'c10::AcceleratorError'\n  \
+                     what():  CUDA error: device-side assert triggered\n"
+            .to_owned()
+            + &"frame #0: c10::Error::Error\n".repeat(30);
+        let cuda_error = Some("CUDA error: device-side assert triggered");
+        assert_eq!(found(&abort, 7).as_deref(), cuda_error);
+        assert_eq!(found(&(abort.clone() + &raised("ChildFailedError")), 7).as_deref(), cuda_error);
+        assert_eq!(found(&(raised("IndexError") + &abort), 7).as_deref(), Some("IndexError"));
     }
 
     #[test]

@@ -10,9 +10,8 @@ use super::{
     set_job_phase,
 };
 use crate::draft::Draft;
-use crate::messages;
 use crate::record::{Failure, JobStatus, TimerKind};
-use crate::training;
+use crate::{findings, messages, training};
 
 /// How far a node's clock, by which it sends the early signal, may be ahead of the coordinator's.
 pub(super) const CLOCK_TOLERANCE: Millis = Millis(5_000);
@@ -77,9 +76,11 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
 }
 
 /// Whether the current generation has run long enough, or come far enough, to end all streaks.
+/// Time in which it was stuck does not count, because NCCL's timeout alone is long enough.
 pub(super) fn was_stable(draft: &Draft<'_>, job: JobId) -> bool {
     let opened = draft.expect_gang(job).opened;
-    opened.is_some_and(|at| draft.now.since(at) >= draft.policy.restarts.stable_after)
+    let end = findings::unresolved_hang(draft, job).map_or(draft.now, |(_, since)| since);
+    opened.is_some_and(|at| end.since(at) >= draft.policy.restarts.stable_after)
         || training::has_advanced(draft, job)
 }
 

@@ -2,7 +2,7 @@
 
 use muster_diagnosis::reports::{Reports, Sender, decode_report};
 use muster_model::annotations::{AUTO_RESUME, HANG_AFTER};
-use muster_model::finding::FindingKind::{self, NotFinite, RankStopped};
+use muster_model::finding::FindingKind::{self, Deadlock, NotFinite, RankStopped};
 use muster_model::finding::FindingPhase::{self, Current, Past, Resolved};
 use muster_model::notification::{NOTIFICATIONS, NotificationSpec, WEBHOOKS};
 use muster_model::{
@@ -19,8 +19,11 @@ enum Health {
     Fine,
     Stopped,
     Nan,
+    Deadlocked,
+    /// A rank that has made steps since it was `Fine`.
+    Further,
 }
-use Health::{Fine, Nan, Stopped};
+use Health::{Deadlocked, Fine, Further, Nan, Stopped};
 
 /// A leader with one running job, which names the webhooks `alarm` and `end`.
 struct Leader {
@@ -83,6 +86,13 @@ impl Leader {
         match health {
             Fine => {}
             Stopped => state = json!({"stopped": 30_000}),
+            Further => signals["steps"] = 10.into(),
+            Deadlocked => {
+                let operation = if rank == 0 { "barrier" } else { "all_reduce" };
+                let call = json!({"sequence": 7, "operation": operation, "is_on_device": true});
+                signals["still_for"] = 30_000.into();
+                signals["groups"] = json!([{"name": "0", "begun": 7, "unfinished": call}]);
+            }
             Nan => signals["not_finite"] = json!({"finite_at": 1, "found_at": 2}),
         }
         json!({"processes": [{"signals": signals, "state": state}]})
@@ -250,6 +260,50 @@ fn hang_after_restarts_a_gang_and_blames_the_stuck_rank() {
     leader.world.settle();
     assert_eq!(leader.world.state.status(leader.job).unwrap().restarts, 1);
     assert_eq!(leader.findings(), [(RankStopped, Past)]);
+}
+
+/// Lets a gang train, deadlock for NCCL's ten minutes, and abort a minute after its collectives.
+fn abort_after_deadlock(leader: &mut Leader, training: Millis) {
+    leader.world.advance(training);
+    leader.rounds(200, &[Deadlocked, Deadlocked]);
+    leader.rounds(20, &[Fine, Fine]);
+    assert_eq!(leader.findings().last(), Some(&(Deadlock, Current)));
+    leader.world.end(leader.id(0), ExitStatus::Signal(6));
+    leader.world.settle();
+    leader.world.advance(leader.world.policy.restarts.backoff_cap);
+    leader.world.settle();
+}
+
+#[test]
+fn a_deadlock_that_repeats_ends_its_job_unless_it_follows_ten_minutes_of_training() {
+    let mut leader = Leader::new(&Shape::ddp(1));
+    for _ in 0..4 {
+        abort_after_deadlock(&mut leader, Millis::from_secs(60));
+    }
+    let status = leader.world.state.status(leader.job).unwrap();
+    assert_eq!((status.phase, status.restarts), (JobPhase::Failed, 3));
+    let last_event = leader.world.state.events_of(leader.job).last().unwrap();
+    let cause = "the ranks are deadlocked (finding Deadlock), and then ";
+    assert!(last_event.message.contains(cause), "{last_event:?}");
+
+    let mut leader = Leader::new(&Shape::ddp(1));
+    for _ in 0..5 {
+        abort_after_deadlock(&mut leader, Millis::from_secs(600));
+    }
+    assert_eq!(leader.world.state.status(leader.job).unwrap().restarts, 5);
+    assert_eq!(leader.world.gang_phase(leader.job), GangPhase::Running);
+}
+
+#[test]
+fn a_deadlock_is_resolved_by_a_step_or_by_two_minutes_without_its_evidence() {
+    for (after, rounds) in [(Further, 1), (Fine, 41)] {
+        let mut leader = Leader::new(&Shape::ddp(1));
+        leader.rounds(3, &[Deadlocked, Deadlocked]);
+        leader.rounds(rounds - 1, &[after, after]);
+        assert_eq!(leader.findings(), [(Deadlock, Current)]);
+        leader.round(&[after, after]);
+        assert_eq!(leader.findings(), [(Deadlock, Resolved)]);
+    }
 }
 
 #[test]
