@@ -99,7 +99,7 @@ pub enum OtherRuns {
 }
 
 impl OtherRuns {
-    /// A plain name stands for the folder of a job. One with a number stands for the files of a run.
+    /// A plain name stands for a job's folder, and one with a number for a run's own files.
     pub fn for_name(name: &str) -> Self {
         if RunNumber::split(name).1.is_some() { Self::Refused } else { Self::Accepted }
     }
