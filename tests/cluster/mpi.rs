@@ -371,4 +371,10 @@ fn deepspeed_jobs_on_one_machine_get_ports_of_their_own() {
     assert_eq!(port_of("argument"), 21001);
     start("variable", "mpirun -x MASTER_PORT=21002 python ports.py");
     assert_eq!(port_of("variable"), 21002);
+
+    // Remote shells would outlive the machine, and wait for its agent.
+    for name in ["one", "two", "argument", "variable"] {
+        machine.muster(&["suspend", name]).ok();
+        client.wait_for_phase(name, "Suspended");
+    }
 }
