@@ -90,8 +90,10 @@ pub(crate) fn fingerprint(
         });
         // Without this entry, the key is the one under which earlier releases cached the step.
         let further = further_settings(settings);
-        if further.iter().any(|fields| !fields.is_empty()) {
-            key["settings"] = json!(further);
+        if let Value::Object(key) = &mut key
+            && further.iter().any(|fields| !fields.is_empty())
+        {
+            key.insert("settings".into(), json!(further));
         }
         key.sort_all_objects();
         add(&key.to_string());

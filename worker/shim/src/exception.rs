@@ -41,7 +41,7 @@ impl Tail {
         let mut trailing_lines = 0;
         let mut in_frames = false;
         for line in text.lines().map(without_rank) {
-            // Such an exception is never handled. What follows is its stack, or a launcher's report.
+            // Such an exception is never handled. Its stack or a launcher's report follows.
             if let Some(message) = line.strip_prefix(NATIVE_MESSAGE_PREFIX) {
                 if found.is_none() || trailing_lines > MAX_TRAILING_LINES {
                     found = Some(message);

@@ -145,7 +145,7 @@ mod tests {
         );
         let commits = 2000..2000 + COMMITS_PER_ROTATION;
         let first: BTreeSet<_> = commits
-            .flat_map(|count| plan(&tests, "docs/a.md", count).into_iter().take(3))
+            .flat_map(|count| plan(&tests, "docs/index.md", count).into_iter().take(3))
             .collect();
         assert_eq!(first.len(), tests.len());
     }

@@ -10,7 +10,7 @@ const TOUCHED_FILE: &str = "xtask/suite/touched.txt";
 pub(super) const CLUSTER_LABEL: &str = "tests:cluster";
 const CLUSTER_FOLDER: &str = "tests/cluster/";
 
-/// Selects the tests whose names begin with `name`, in the binaries whose labels begin with `label`.
+/// Selects tests by the beginnings of their names and of their binaries' labels.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Pattern {
     label: String,

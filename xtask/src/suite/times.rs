@@ -23,8 +23,8 @@ pub(super) struct Times {
 }
 
 impl Times {
-    /// Reads the times of this checkout. They are only estimates, so a missing or damaged file is no
-    /// error.
+    /// Reads the times of this checkout. They are only estimates, so a missing or damaged file is
+    /// no error.
     pub(super) fn read(path: &Path) -> Self {
         let recorded = fs::read_to_string(path).unwrap_or_default();
         Self::parse(&format!("{COMMITTED}{recorded}"))
