@@ -133,7 +133,7 @@ fn run_script(cluster: &TeamCluster, name: &str, script: &str) -> (String, Strin
 fn a_new_job_gets_the_missing_files_of_a_claim_and_names_those_that_differ() {
     let Some(cluster) = TeamCluster::up() else { return };
     prepare(&cluster);
-    let save = "echo same >config; echo $RANK >shard; \
+    let save = "echo same >config; echo $RANK >shard; touch -d 2100-01-01 shard; \
                 [ $RANK = 1 ] || { mkdir out; echo 100 >out/step; ln -s out/step last; }";
     let (_, description) = run_script(&cluster, "first", save);
     assert!(!description.contains("different states"), "{description}");

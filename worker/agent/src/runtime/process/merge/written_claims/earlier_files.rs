@@ -26,7 +26,7 @@ use crate::runtime::process::sweep::remove_directory;
 #[derive(Debug, Default)]
 struct Comparison {
     missing: Vec<Change>,
-    /// The files that have the same size on both nodes, but not the same time.
+    /// The files that have the same size on both nodes, but are not known to be copies.
     doubtful: Vec<Change>,
     /// The paths at which this node has something else, or which only this node has.
     different: Vec<PathBuf>,
@@ -148,7 +148,7 @@ fn compare(claim: &ClaimDirectory, records: &Path, offered: Versions) -> io::Res
                 {
                     comparison.different.push(change.path);
                 }
-                Some(entry) if modification_time(&entry) != version.modified => {
+                Some(entry) if entry.is_file() && !is_copy(&entry, version.modified) => {
                     comparison.doubtful.push(change);
                 }
                 Some(_) => {}
@@ -156,6 +156,13 @@ fn compare(claim: &ClaimDirectory, records: &Path, offered: Versions) -> io::Res
         }
         Ok(comparison)
     })
+}
+
+/// Whether a file is a copy of one with this modification time. The time alone does not tell,
+/// because ranks write their shards in the same instant. But a copy is created after it.
+fn is_copy(file: &fs::Metadata, modified: i64) -> bool {
+    let times = file.created().ok().zip(file.modified().ok());
+    modification_time(file) == modified && times.is_some_and(|(created, own)| created > own)
 }
 
 /// Puts the files into place, and returns those that another job has created meanwhile. Blocks.
