@@ -88,8 +88,7 @@ impl Agent {
         let opened = ProcessRuntime::open(runtime_config, provider, tasks.clone()).await?;
         crate::bucket_identity::start(&config.data, &tasks).await?;
 
-        let promise = config.promise();
-        let lease_tracker = restore_lease_tracker(&mut identity, promise)?;
+        let lease_tracker = restore_lease_tracker(&mut identity, config.promise())?;
         let runtime: Arc<dyn Runtime> = Arc::new(opened.runtime);
         let data = node_data(&config, &claims, &folders, &link);
         data_of_inputs.get_or_init(|| Arc::clone(&data));
@@ -160,10 +159,10 @@ impl Agent {
             shutdown: super::shutdown::Shutdown::default(),
             accepts_outputs: false,
             pending_orders: wire::Orders::default(),
+            promise: config.promise(),
             data: config.data,
             node_name: config.node_name,
             disk_full: false,
-            promise,
             lease_tracker,
             watcher,
             leases: BTreeMap::new(),
