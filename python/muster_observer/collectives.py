@@ -105,7 +105,6 @@ class FlightRecorder:
             for status in recorder.statuses():
                 enqueued = int(status["last_enqueued_collective"])
                 completed = int(status["last_completed_collective"])
-                counters.values.append((enqueued, completed))
                 # The older NCCL backend numbers point-to-point operations separately.
                 counters.has_unfinished |= enqueued != completed
                 if recorder.backend == "gloo":
@@ -115,6 +114,7 @@ class FlightRecorder:
                     # and only with TORCH_NCCL_ENABLE_TIMING.
                     started = int(status["last_started_collective"])
                     counters.is_on_device |= started > completed
+                counters.values.append((enqueued, started, completed))
                 if started >= 0:
                     counters.is_communicating = counters.is_communicating or started > completed
         return counters

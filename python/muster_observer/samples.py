@@ -152,11 +152,13 @@ class Sampler:
         if os.getpid() != self._pid:
             return
         parameters = trainable(groups)
+        is_on_host = all(it.is_cpu for it in parameters)
         if not self._may_use_device(parameters):
             parameters = [it for it in parameters if it.is_cpu]
         self._checks.append((self._observer.progress.steps, self._snapshot(parameters)))
         # The reporter can show this at once, although the program may make no further step.
-        if all(it.is_cpu for it in parameters):
+        # Copies from a device are left alone, because a query here could invalidate a capture.
+        if is_on_host:
             self._judge_arrived()
 
     def _may_use_device(self, parameters: list[Any]) -> bool:

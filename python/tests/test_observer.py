@@ -23,6 +23,7 @@ from muster_observer.hooks import KEPT_STEPS, Observer, Progress
 from muster_observer.logged import Logger
 from muster_observer.place import BackwardCalls
 from muster_observer.reporter import STILL_SECONDS, Reporter
+from muster_observer.samples import Sampler
 from muster_observer.snapshots import Snapshot
 from muster_observer.waiting import WaitingTime
 
@@ -103,7 +104,8 @@ class Pinned(Resource):
 class Tensor:
     layout, dtype, shape = "strided", "float32", (2,)
     is_nested = is_quantized = False
-    is_cuda = True
+    is_cuda = requires_grad = True
+    is_cpu = False
 
     def __init__(self, gpu, values=(1.0, 2.0)):
         self.device, self.values = gpu, values
@@ -171,6 +173,17 @@ def test_events_and_pinned_tensors_are_never_freed():
     assert (gpu.created, gpu.freed) == (4, 0)
 
 
+def test_an_optimizer_that_another_thread_collects_causes_no_call_to_the_device():
+    """That thread cannot see that the training's thread is capturing a graph."""
+    gpu = Gpu()
+    sampler = Sampler(Observer(gpu.torch()))
+    sampler._checks.append((1, snapshot_of(gpu)))
+    gpu.is_capturing = True
+    gpu.is_current_stream_capturing = bool
+    sampler._observer.progress.thread = -1
+    sampler._check_at_end([{"params": [Tensor(gpu)]}])
+
+
 def test_reading_a_stuck_flight_recorder_collects_none_of_the_programs_garbage():
     gpu = Gpu()
     gc.collect()
@@ -214,10 +227,10 @@ def entry(name, state, group="0", sequence=1, calls=(), **fields):
     }
 
 
-def recorder_with(entries, backward_calls=None):
+def recorder_with(entries, backward_calls=None, started="-1"):
     """Returns the reader of a recorder for two groups. The second has the ranks 4 and 6."""
     entries = [{**entry, "record_id": index} for index, entry in enumerate(entries)]
-    status = {"enqueued": "2", "started": "-1", "completed": "1"}
+    status = {"enqueued": "2", "started": started, "completed": "1"}
     status = {f"last_{name}_collective": value for name, value in status.items()}
 
     def dump(encode, with_entries, *_options, backend="gloo"):
@@ -267,6 +280,12 @@ def test_a_collective_is_known_to_be_queued_only_if_starts_are_recorded():
         times = {"time_discovered_started_ns": started, "time_discovered_completed_ns": 9}
         entries = [entry("all_reduce", "completed", **times), entry("all_reduce", "scheduled")]
         assert recorder_with(entries).waits()["groups"][0]["unfinished"]["is_queued"] == is_queued
+
+
+def test_the_start_of_a_queued_collective_is_progress():
+    """Otherwise the reporter would keep saying that the GPU has not reached it."""
+    queued, running = (recorder_with([], started=it).counters() for it in ("1", "2"))
+    assert queued.values != running.values
 
 
 def test_a_collective_of_autograds_thread_has_the_line_of_the_backward_pass():
