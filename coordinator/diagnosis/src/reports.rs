@@ -62,7 +62,6 @@ struct GangReports {
 
 #[derive(Debug, Clone, Copy)]
 struct Hang {
-    kind: FindingKind,
     at: Timestamp,
     /// The steps of all processes until then.
     steps: u64,
@@ -283,15 +282,18 @@ impl GangReports {
         let processes = self.latest.values().flat_map(|(_, health)| &health.processes);
         let steps =
             processes.fold(0, |sum: u64, process| sum.saturating_add(process.signals.steps));
-        let mut kinds = verdict.findings.iter().map(|finding| finding.kind);
-        let hang = kinds.find(|kind| matches!(kind, FindingKind::Deadlock | FindingKind::Stalled));
+        // After its timeout, a deadlock looks like a stall. Both findings belong to one hang, whose
+        // beginning is that of the first.
+        let lingers = |kind| matches!(kind, FindingKind::Deadlock | FindingKind::Stalled);
         self.last_hang.take_if(|hang| hang.steps != steps || now.since(hang.at) > HANG_AFTERMATH);
-        self.last_hang = hang.map(|kind| Hang { kind, at: now, steps }).or(self.last_hang);
+        if verdict.findings.iter().any(|finding| lingers(finding.kind)) {
+            self.last_hang = Some(Hang { at: now, steps });
+        }
 
         let has_all_results = index.is_some() || accounted == record.gang.size();
         let is_absent = |kind: &FindingKind| {
             is_complete
-                && self.last_hang.is_none_or(|hang| hang.kind != *kind)
+                && (self.last_hang.is_none() || !lingers(*kind))
                 && (has_all_results || !kind.is_about_result())
                 && verdict.findings.iter().all(|finding| finding.kind != *kind)
         };

@@ -2,7 +2,7 @@
 
 use muster_diagnosis::reports::{Reports, Sender, decode_report};
 use muster_model::annotations::{AUTO_RESUME, HANG_AFTER};
-use muster_model::finding::FindingKind::{self, Deadlock, NotFinite, RankStopped};
+use muster_model::finding::FindingKind::{self, Deadlock, NotFinite, RankStopped, Stalled};
 use muster_model::finding::FindingPhase::{self, Current, Past, Resolved};
 use muster_model::notification::{NOTIFICATIONS, NotificationSpec, WEBHOOKS};
 use muster_model::{
@@ -20,10 +20,11 @@ enum Health {
     Stopped,
     Nan,
     Deadlocked,
+    Idle,
     /// A rank that has made steps since it was `Fine`.
     Further,
 }
-use Health::{Deadlocked, Fine, Further, Nan, Stopped};
+use Health::{Deadlocked, Fine, Further, Idle, Nan, Stopped};
 
 /// A leader with one running job, which names the webhooks `alarm` and `end`.
 struct Leader {
@@ -85,6 +86,7 @@ impl Leader {
         let mut state = json!("running");
         match health {
             Fine => {}
+            Idle => signals["since_step"] = 600_000.into(),
             Stopped => state = json!({"stopped": 30_000}),
             Further => signals["steps"] = 10.into(),
             Deadlocked => {
@@ -95,7 +97,8 @@ impl Leader {
             }
             Nan => signals["not_finite"] = json!({"finite_at": 1, "found_at": 2}),
         }
-        json!({"processes": [{"signals": signals, "state": state}]})
+        let idle_for = if matches!(health, Idle) { 60_000 } else { 0 };
+        json!({"processes": [{"signals": signals, "state": state, "idle_for": idle_for}]})
     }
 
     fn sender(&self, rank: u32) -> Sender {
@@ -267,7 +270,10 @@ fn abort_after_deadlock(leader: &mut Leader, training: Millis) {
     leader.world.advance(training);
     leader.rounds(200, &[Deadlocked, Deadlocked]);
     leader.rounds(20, &[Fine, Fine]);
-    assert_eq!(leader.findings().last(), Some(&(Deadlock, Current)));
+    // By then the ranks may have been idle for long enough to look stalled.
+    leader.rounds(2, &[Idle, Idle]);
+    let findings = leader.findings();
+    assert!(findings.ends_with(&[(Deadlock, Current), (Stalled, Current)]), "{findings:?}");
     leader.world.end(leader.id(0), ExitStatus::Signal(6));
     leader.world.settle();
     leader.world.advance(leader.world.policy.restarts.backoff_cap);
