@@ -8,6 +8,8 @@ from test_reference import ROOT, find, parse
 from muster import _CLIENT_NAMES as CLIENT_NAMES
 
 RELEASED = (ROOT / "tests/released/0.6/python-api.txt").read_text(encoding="utf-8")
+# Stands for the default of a parameter that has none.
+REQUIRED = object()
 
 
 def released_definitions():
@@ -30,7 +32,7 @@ def parameters(tree, function):
     def describe(argument, default):
         if isinstance(default, ast.Name):
             _, default = find(tree, default.id)
-        return argument.arg, default and ast.literal_eval(default)
+        return argument.arg, REQUIRED if default is None else ast.literal_eval(default)
 
     arguments = function.args
     defaults = [None] * (len(arguments.args) - len(arguments.defaults)) + arguments.defaults
@@ -43,6 +45,8 @@ def assert_accepts_released_calls(tree, current, released):
     released_positional, released_keywords = parameters(tree, released)
     assert positional[: len(released_positional)] == released_positional
     assert keywords >= released_keywords
+    added = [*positional[len(released_positional) :], *(keywords - released_keywords)]
+    assert [name for name, default in added if default is REQUIRED] == []
 
 
 @pytest.mark.parametrize(("module", "released"), list(released_definitions()))

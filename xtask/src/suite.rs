@@ -146,14 +146,18 @@ pub(crate) fn run(root: &Path, run: Run<'_>, results: &mut Results) -> Result<Fi
         let test = planned.test;
         let seconds = finished.time.as_secs_f64();
         println!("{:<7} {seconds:6.1} s  {test}", finished.outcome.label());
-        if shows_all_output || finished.outcome == Outcome::Failed {
+        if shows_all_output || matches!(finished.outcome, Outcome::Failed | Outcome::Stopped) {
             println!("{}", finished.output.trim());
         }
         is_core_late |= planned.stage == Stage::Required
             && deadline.is_some_and(|deadline| deadline.remaining().is_zero());
         match &finished.outcome {
             Outcome::Stopped => return,
-            Outcome::Passed => results.passed += 1,
+            Outcome::Passed => {
+                results.passed += 1;
+                // A failure or a skip says nothing about how long the test usually takes.
+                times.record(test, finished.time);
+            }
             Outcome::Failed => {
                 results.failed += 1;
                 findings.push(format!("{test} failed:\n{}", finished.failure_excerpt()));
@@ -164,7 +168,6 @@ pub(crate) fn run(root: &Path, run: Run<'_>, results: &mut Results) -> Result<Fi
             }
         }
         completed.insert(test.to_string());
-        times.record(test, finished.time);
     })?;
 
     let completed_tests = tests.iter().filter(|test| completed.contains(&test.to_string()));

@@ -25,8 +25,10 @@ impl Change {
                 format!("--max-age={}", last.saturating_sub(CHANGE_PERIOD_SECONDS))
             }
         };
+        // The merge commit of a pull request stands for all of its commits, however old they are.
+        let log = ["log", "-z", "--name-only", "--no-renames", "--format=", "--first-parent", "-m"];
         let lists = [
-            git(root, &["log", "-z", "--name-only", "--no-renames", "--format=", &commits, "--"])?,
+            git(root, &[&log[..], &[&commits, "--"]].concat())?,
             git(root, &["diff", "-z", "--name-only", "--no-renames", "HEAD", "--"])?,
             git(root, &["ls-files", "-z", "--others", "--exclude-standard"])?,
         ];

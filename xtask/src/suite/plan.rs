@@ -2,6 +2,7 @@
 //! change touches, and then all others in rotation.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::change::Change;
@@ -69,7 +70,7 @@ pub(super) fn by_priority<'a>(
     tables: &Tables,
     change: &Change,
 ) -> Vec<Planned<'a>> {
-    let touched = tables.touched_by(&change.paths);
+    let touched = tables.touched_by(&change.paths, tests);
     let stage_of = |test: &Test| {
         if tables.is_core(test) {
             Stage::Required
@@ -79,19 +80,22 @@ pub(super) fn by_priority<'a>(
             Stage::Rotation
         }
     };
-    let all = tests.iter().map(|test| Planned::new(test, stage_of(test), times));
-    // The long tests of a wide change do not all fit, so they take turns, too.
-    let (mut plan, rotating): (Vec<_>, Vec<_>) = all.partition(|it| match it.stage {
-        Stage::Required => true,
-        Stage::Touched => it.test.tier != Tier::Long,
-        Stage::Rotation => false,
-    });
-    plan.sort_by_key(|it| (it.stage, it.packing_order()));
+    let mut plan = Vec::new();
+    // The tests of a wide change may not all fit, so they take turns too, the shorter tier first.
+    let mut rings: BTreeMap<(Stage, bool), Vec<Planned<'a>>> = BTreeMap::new();
+    for test in tests {
+        let planned = Planned::new(test, stage_of(test), times);
+        if planned.stage == Stage::Required {
+            plan.push(planned);
+        } else {
+            let is_deferred = planned.stage == Stage::Touched && test.tier == Tier::Long;
+            rings.entry((planned.stage, is_deferred)).or_default().push(planned);
+        }
+    }
+    plan.sort_by_key(Planned::packing_order);
 
-    let (touched, others): (Vec<_>, Vec<_>) =
-        rotating.into_iter().partition(|it| it.stage == Stage::Touched);
-    for mut ring in [touched, others] {
-        let turn = change.commit_count % COMMITS_PER_ROTATION;
+    let turn = change.commit_count % COMMITS_PER_ROTATION;
+    for mut ring in rings.into_values() {
         let first = ring.len() as u64 * turn / COMMITS_PER_ROTATION;
         ring.rotate_left(first as usize);
         plan.extend(ring);
@@ -108,7 +112,7 @@ mod tests {
     fn plan(tests: &[Test], path: &str, commit_count: u64) -> Vec<(String, Stage)> {
         let tables = Tables::parse("readme::", "web/ web::\ndocs/").unwrap();
         let change = Change { paths: [path.to_owned()].into(), commit_count };
-        let times = Times::parse("50\tverify\ttests:cluster web::slow\n");
+        let times = Times::parse("50\tverify\ttests:cluster readme::slow\n");
         let plan = by_priority(tests, &times, &tables, &change);
         plan.iter().map(|it| (it.test.name.clone(), it.stage)).collect()
     }
@@ -122,14 +126,14 @@ mod tests {
             ("readme::example", Tier::Verify),
             ("web::long", Tier::Long),
             ("web::short", Tier::Verify),
-            ("web::slow", Tier::Verify),
+            ("readme::slow", Tier::Verify),
         ];
         let tests = tests.map(|(name, tier)| Test::named("tests:cluster", name, tier));
 
         let expected = [
+            ("readme::slow", Stage::Required),
             ("readme::example", Stage::Required),
             ("other::quick", Stage::Required),
-            ("web::slow", Stage::Touched),
             ("web::short", Stage::Touched),
             ("web::long", Stage::Touched),
             ("other::long", Stage::Rotation),
@@ -139,14 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn every_test_is_among_the_first_of_the_rotation_within_one_turn() {
-        let tests = Vec::from_iter(
-            (0..300).map(|it| Test::named("tests:cluster", &format!("t::{it:03}"), Tier::Long)),
-        );
-        let commits = 2000..2000 + COMMITS_PER_ROTATION;
-        let first: BTreeSet<_> = commits
-            .flat_map(|count| plan(&tests, "docs/index.md", count).into_iter().take(3))
-            .collect();
-        assert_eq!(first.len(), tests.len());
+    fn every_test_is_among_the_first_of_its_stage_within_one_turn() {
+        for (tier, path) in [(Tier::Long, "README.md"), (Tier::Verify, "api/types/src/lib.rs")] {
+            let test = |number| Test::named("tests:cluster", &format!("t::{number:03}"), tier);
+            let tests = Vec::from_iter((0..300).map(test));
+            let commits = 2000..2000 + COMMITS_PER_ROTATION;
+            let first: BTreeSet<_> =
+                commits.flat_map(|count| plan(&tests, path, count).into_iter().take(3)).collect();
+            assert_eq!(first.len(), tests.len());
+        }
     }
 }

@@ -14,6 +14,7 @@ use crate::skips::SKIPS_VARIABLE;
 
 /// libtest also exits with 0 if the name matches no test, or if the test calls `exit`.
 const PASSED: &str = "test result: ok. 1 passed;";
+const PANICKED: &str = " panicked at ";
 /// A test below the long tier hangs if it takes longer than this, even if it has to wait for the
 /// download of an environment.
 const TIME_LIMIT: Duration = Duration::from_secs(20 * 60);
@@ -57,7 +58,7 @@ impl Finished {
     /// only the last of thousands of lines.
     pub(super) fn failure_excerpt(&self) -> String {
         let lines: Vec<&str> = self.output.lines().collect();
-        let panic = lines.iter().position(|line| line.contains(" panicked at "));
+        let panic = lines.iter().position(|line| line.contains(PANICKED));
         let first = panic.unwrap_or(lines.len().saturating_sub(EXCERPT_LINES));
 
         let mut excerpt = String::new();
@@ -121,14 +122,16 @@ impl Launcher {
         }
         let own_limit = if test.tier == Tier::Long { Duration::MAX } else { TIME_LIMIT };
         let remaining = deadline.map_or(Duration::MAX, Deadline::remaining);
-        let status = wait_or_kill(&mut command.spawn()?, own_limit.min(remaining))?;
+        let limit = own_limit.min(remaining);
+        let status = wait_or_kill(&mut command.spawn()?, limit)?;
 
         let output = String::from_utf8_lossy(&fs::read(output_path)?).into_owned();
         let Some(status) = status else {
-            if remaining < own_limit {
+            // A test that has panicked has its result, even if its clean-up is still running.
+            if remaining < own_limit && !output.contains(PANICKED) {
                 return Ok((Outcome::Stopped, output));
             }
-            let reason = format!("the test was killed after {} s", TIME_LIMIT.as_secs());
+            let reason = format!("the test was killed after {} s", limit.as_secs());
             return Ok((Outcome::Failed, format!("{}\n{reason}", output.trim_end())));
         };
         if !status.success() || !output.contains(PASSED) {

@@ -1,6 +1,7 @@
 //! The tables in `xtask/suite`, which name the core's tests and the tests that a file touches.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use super::list::{Test, Tier};
 
@@ -24,10 +25,12 @@ impl Pattern {
         Self { label: label.into(), name: name.into() }
     }
 
-    /// Returns the module of the cluster suite that a file defines.
-    fn of_cluster_module(path: &str) -> Option<Self> {
+    /// Returns the innermost module of the cluster suite that contains a file and has tests.
+    fn of_cluster_module(path: &str, tests: &[Test]) -> Option<Self> {
         let module = path.strip_prefix(CLUSTER_FOLDER)?.strip_suffix(".rs")?;
-        Some(Self::parse(&format!("{}::", module.replace('/', "::"))))
+        let modules = Path::new(module).ancestors().filter_map(Path::to_str);
+        let mut patterns = modules.map(|it| Self::parse(&format!("{}::", it.replace('/', "::"))));
+        patterns.find(|pattern| tests.iter().any(|test| pattern.matches(test)))
     }
 
     fn matches(&self, test: &Test) -> bool {
@@ -97,12 +100,16 @@ impl Tables {
         test.tier == Tier::Quick || self.core.iter().any(|pattern| pattern.requires(test))
     }
 
-    pub(super) fn touched_by<'a>(&self, paths: &'a BTreeSet<String>) -> Touched<'a> {
+    pub(super) fn touched_by<'a>(
+        &self,
+        paths: &'a BTreeSet<String>,
+        tests: &[Test],
+    ) -> Touched<'a> {
         let mut touched = Touched { paths, patterns: BTreeSet::new(), is_wide: false };
         for path in paths {
             let rows =
                 Vec::from_iter(self.rows.iter().filter(|(start, _)| path.starts_with(start)));
-            let module = Pattern::of_cluster_module(path);
+            let module = Pattern::of_cluster_module(path, tests);
             touched.is_wide |= rows.is_empty() && module.is_none() && !path.ends_with(".md");
             touched.patterns.extend(module);
             touched.patterns.extend(rows.into_iter().flat_map(|(_, row)| row).cloned());
@@ -145,7 +152,7 @@ mod tests {
     fn touched(path: &str) -> Vec<String> {
         let rows = "# A comment\nworker/images/ worker/agent@images::\n    mpi::\n\nbenches/\n";
         let paths = [path.to_owned()].into();
-        let touched = Tables::parse("", rows).unwrap().touched_by(&paths);
+        let touched = Tables::parse("", rows).unwrap().touched_by(&paths, &tests());
         tests().into_iter().filter(|it| touched.includes(it)).map(|it| it.name).collect()
     }
 
@@ -156,13 +163,16 @@ mod tests {
             ["mpi::long", "mpi::short", "images::long", "unpacking::long"]
         );
         assert_eq!(touched("tests/cluster/team/ray.rs"), ["team::ray::long"]);
+        assert_eq!(touched("tests/cluster/mpi/fixture.rs"), ["mpi::long", "mpi::short"]);
         assert_eq!(touched("benches/src/lib.rs"), [""; 0]);
         assert_eq!(touched("docs/index.md"), [""; 0]);
     }
 
     #[test]
     fn a_file_without_a_row_touches_the_whole_verify_tier() {
-        assert_eq!(touched("api/types/src/lib.rs"), ["mpi::short", "team::ssh::short"]);
+        for path in ["api/types/src/lib.rs", "tests/cluster/main.rs"] {
+            assert_eq!(touched(path), ["mpi::short", "team::ssh::short"]);
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The time of each test's last run, kept in a file with lines of seconds, tier and test.
+//! The time of each test's last pass, kept in a file with lines of seconds, tier and test.
 //! For a test that has not run in this checkout, the committed `xtask/suite/times.tsv` counts.
 
 use std::cmp::Reverse;
