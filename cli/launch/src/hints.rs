@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, fstat};
 
@@ -52,6 +52,33 @@ pub(crate) fn about_rank_variables(
     if has_own && given.iter().any(|(name, _)| is_rank_variable(name)) {
         notify("hint: with --no-torchrun-env, Muster does not set RANK, LOCAL_RANK or WORLD_SIZE");
     }
+}
+
+/// Warns if the command names a folder in `/tmp` that a restart or a resume does not bring back.
+/// Only the node knows for certain, and its warning is an event that a detached client never shows.
+pub(crate) fn about_tmp(flags: &Program, nodes: u32, is_shared: bool, notify: &dyn Fn(&str)) {
+    let can_come_back = nodes == 1 && flags.image.is_none();
+    if can_come_back && flags.restart_args.is_some() {
+        return;
+    }
+    let words = flags.command.iter().filter(|word| !word.contains(' '));
+    let values = words.map(|word| word.split_once('=').map_or(&**word, |(_, value)| value));
+    let mut folders = values.filter_map(|value| {
+        let name = Path::new(value).strip_prefix("/tmp").ok()?.iter().next()?;
+        Some(PathBuf::from("/tmp").join(name))
+    });
+    // A replica sees a folder that its command names and its node has.
+    let Some(folder) = folders.find(|folder| !(is_shared && folder.exists())) else { return };
+    let advice = if can_come_back {
+        "if the program resumes from it, add --restart-args ''"
+    } else {
+        "to continue from checkpoints, write them to the working directory"
+    };
+    notify(&format!(
+        "warning: in an image, or where the agent is root, the job has its own {}, and finds it \
+         empty after a restart or a resume; {advice}",
+        folder.display()
+    ));
 }
 
 /// Warns of a secret in the command of a job or a service.

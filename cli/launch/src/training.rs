@@ -26,6 +26,8 @@ pub struct Request<'a> {
     pub workdir: Option<&'a Path>,
     /// Whether the job is deleted when it has ended, without a client that waits for that.
     pub deletes_itself: bool,
+    /// Whether the client ends after the submission, and so shows none of the job's events.
+    pub is_detached: bool,
 }
 
 /// What is known about the cluster that will run the program.
@@ -45,7 +47,7 @@ pub fn build(
     notify: &dyn Fn(&str),
     describe: &dyn Fn(&str),
 ) -> Result<TrainingSpec, Error> {
-    let Request { flags, workdir, deletes_itself } = request;
+    let Request { flags, workdir, deletes_itself, is_detached } = request;
     let Cluster { nodes: cluster_nodes, known, is_shared } = cluster;
     let mut problems = Vec::new();
     let directory = workdir.unwrap_or(Path::new("."));
@@ -105,6 +107,9 @@ pub fn build(
     processes::announce(flags, &size, &program.command, &directory, notify, describe);
     hints::about_rank_variables(flags, &given, notify);
     hints::about_secrets("job", &program.command, notify);
+    if is_detached {
+        hints::about_tmp(flags, size.nodes, is_shared, notify);
+    }
 
     let is_own_environment = is_shared && resolved.is_host();
     let rules = Rules { export: flags.export, directory: &directory, is_local, is_own_environment };

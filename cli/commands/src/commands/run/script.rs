@@ -157,6 +157,7 @@ fn training(
         flags: &args.program,
         workdir: args.workdir.as_deref(),
         deletes_itself: args.detach && args.rm,
+        is_detached: args.detach,
     };
     let cluster = Cluster { nodes, known, is_shared };
     Ok(build(request, cluster, &|message| print_message(message), &routine::print)?)

@@ -53,7 +53,12 @@ pub(super) async fn prepare(
     }
 
     let flags = &program(options, layout);
-    let request = Request { flags, workdir: Some(directory.path()), deletes_itself: false };
+    let request = Request {
+        flags,
+        workdir: Some(directory.path()),
+        deletes_itself: false,
+        is_detached: false,
+    };
     let cluster = Cluster { nodes: cluster_nodes, known: &known, is_shared };
     let notify = |message: &str| print_message(message);
     let mut training = build(request, cluster, &notify, &notify)?;
