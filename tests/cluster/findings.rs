@@ -9,9 +9,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 const FAULTY: &str = include_str!("../scripts/faulty_trainings.py");
-const IMAGE: &str = "pytorch/pytorch:latest";
+pub(crate) const IMAGE: &str = "pytorch/pytorch:latest";
 /// A stall is reported after a minute, and several jobs import torch at once.
-const FINDING_TIMEOUT: Duration = Duration::from_secs(400);
+pub(crate) const FINDING_TIMEOUT: Duration = Duration::from_secs(400);
 
 fn start() -> Instance {
     let instance = Instance::up_with(&["--capacity", "cpu=32"]);
@@ -28,12 +28,12 @@ fn faulty(launcher: &str, fault: &str) -> Job {
         .with("/spec/nprocPerNode", "1".into())
 }
 
-fn findings(instance: &Instance, job: &str) -> Vec<Value> {
+pub(crate) fn findings(instance: &Instance, job: &str) -> Vec<Value> {
     instance.job(job).and_then(|job| job["findings"].as_array().cloned()).unwrap_or_default()
 }
 
 /// Waits for a job's first finding, and checks that it is the only one.
-fn expect(instance: &Instance, job: &str, kind: &str) -> Value {
+pub(crate) fn expect(instance: &Instance, job: &str, kind: &str) -> Value {
     let found = until_within(FINDING_TIMEOUT, &format!("{job} has a finding"), || {
         Some(findings(instance, job)).filter(|found| !found.is_empty())
     });

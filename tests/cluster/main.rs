@@ -25,6 +25,7 @@ mod following;
 mod framework_curves;
 mod full_disk;
 mod gateway;
+mod gpu_trainings;
 mod gpus;
 mod guest;
 mod helm_chart;

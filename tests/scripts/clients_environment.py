@@ -57,11 +57,32 @@ PACKAGES = {
         "xgboost-cpu==3.2.0",
     ],
     "tensorflow-2.13": ["tensorflow-cpu==2.13.0"],
+    "torch-2.10": [
+        "filelock==4.7.0",
+        "fsspec==2026.9.0",
+        "jinja2==3.1.6",
+        "networkx==3.6.1",
+        "numpy==2.4.6",
+        "setuptools==84.2.1",
+        "sympy==1.14.0",
+        "typing-extensions==4.16.0",
+    ],
     # kfp needs older versions of some of the packages above.
     "pipelines-clients": ["kfp==2.18.2", "kfp-kubernetes==2.18.2"],
 }
-# Katib's client pins an older kubeflow-training, but works with the newest.
-ALONE = {"kubernetes-clients": ["kubeflow-katib==0.19.0"]}
+# Packages that are installed without their dependencies.
+ALONE = {
+    # Katib's client pins an older kubeflow-training, but works with the newest.
+    "kubernetes-clients": ["kubeflow-katib==0.19.0"],
+    # Simulated GPUs need the headers of CUDA and NCCL, but not cuBLAS, cuDNN and the like.
+    "torch-2.10": [
+        "torch==2.10.0",
+        "nvidia-cuda-cccl-cu12==12.8.90",
+        "nvidia-cuda-nvcc-cu12==12.8.93",
+        "nvidia-cuda-runtime-cu12==12.8.90",
+        "nvidia-nccl-cu12==2.27.5",
+    ],
+}
 
 
 def run(command):

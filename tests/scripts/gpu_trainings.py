@@ -33,10 +33,9 @@ def misbehave(model, loss):
         dist.recv(loss.detach(), 1)  # lone-recv
     elif NAME == "kernel" and rank == 1:
         torch.cuda._sleep(3600 * SECOND)
-    elif NAME == "label":
-        torch.cuda._sleep(SECOND)
-        labels = torch.full((1,), 7, device="cuda")
-        torch.nn.functional.nll_loss(torch.zeros(1, 2, device="cuda"), labels)
+    elif NAME == "killed" and rank == 1 and os.environ["MUSTER_GENERATION"] == "1":
+        print(f"rank 1 waits in process {os.getpid()}", flush=True)
+        threading.Event().wait()
     elif NAME == "nan":
         model.module.weight.data.fill_(float("nan"))
 
@@ -46,7 +45,7 @@ def train():
         threading.Event().wait()  # start
     model = DistributedDataParallel(torch.nn.Linear(8, 1).cuda())
     optimizer = torch.optim.SGD(model.parameters(), 0.01)
-    for step in range(50 if NAME == "nan" else 400):
+    for step in range(50 if NAME in ("nan", "killed") else 400):
         loss = model(torch.randn(8, 8, device="cuda")).square().mean()
         optimizer.zero_grad()
         loss.backward()  # backward
@@ -72,7 +71,8 @@ def train_with_workers():
             optimizer.zero_grad()
             model(inputs.cuda(non_blocking=True)).square().mean().backward()
             optimizer.step()
-    print(f"result of rank {rank}: {model.module.weight.tolist()}", flush=True)
+    # One write, because the ranks share their output under torchrun.
+    sys.stdout.write(f"result of rank {rank}: {model.module.weight.tolist()}\n")
 
 
 def train_as_pipeline():

@@ -1,6 +1,8 @@
 //! Simulated GPUs: builds the stand-ins for NVIDIA's libraries and injects faults into them.
 //!
-//! The sources are in `tests/scripts/gpus`. Each lists its settings and faults at its top.
+//! The sources are in `tests/scripts/gpus`. Each C file lists its settings and faults at its top.
+
+mod torch;
 
 use std::fmt::Display;
 use std::fs;
@@ -10,6 +12,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
+pub use self::torch::{GpuAccount, TorchOnGpus};
 use crate::daemon::Instance;
 use crate::manifest::script_path;
 

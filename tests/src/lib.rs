@@ -40,7 +40,7 @@ pub use cache::{cache, download_cache, environments};
 pub use client::{Client, Times};
 pub use conda::conda_programs;
 pub use daemon::{Daemon, Instance, Role, own_account_flags};
-pub use gpus::Gpus;
+pub use gpus::{GpuAccount, Gpus, TorchOnGpus};
 pub use guest::Guest;
 pub use kube_apiserver::KubeApiserver;
 pub use kubernetes::{
@@ -60,5 +60,5 @@ pub use port::free_port;
 pub use process::{command_line, resident_bytes, restore_priority_of_children};
 pub use random::SeededRng;
 pub use skip::{SkipCause, has_programs, record_skip};
-pub use team_cluster::{TeamCluster, environment_with};
+pub use team_cluster::{TeamCluster, environment_of, environment_with};
 pub use wait::{default_timeout, until, until_message, until_within};

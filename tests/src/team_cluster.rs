@@ -265,6 +265,11 @@ pub fn environment_with(packages: &str) -> PathBuf {
     build_environment(&["python", "--packages", packages])
 }
 
+/// Returns the directory of the environment that stands for an image, and builds it if necessary.
+pub fn environment_of(image: &str) -> PathBuf {
+    build_environment(&[image])
+}
+
 /// Builds an environment on the host, unless it is cached, and returns its directory. `arguments`
 /// are those of `muster env build`.
 fn build_environment(arguments: &[&str]) -> PathBuf {

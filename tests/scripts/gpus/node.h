@@ -20,7 +20,7 @@
         } \
     } while (0)
 
-enum { MAX_CARDS = 16, UUID_SIZE = 96, WHOLE_NODE = -1 };
+enum { MAX_CARDS = 16, UUID_SIZE = 96, WHOLE_NODE = -1, FIRST_BUS = 0xa0 };
 
 /* Writes the path of a setting to a buffer of PATH_MAX bytes. */
 static inline char *setting_path(char *path, const char *name, int card) {

@@ -245,7 +245,7 @@ int nvmlDeviceGetMigDeviceHandleByIndex(struct device *device, unsigned index, s
 }
 
 int nvmlDeviceGetPciInfo_v3(struct device *device, struct pci *pci) {
-    *pci = (struct pci){.bus = 0xa0 + device->card};
+    *pci = (struct pci){.bus = FIRST_BUS + device->card};
     sprintf(pci->bus_id, "00000000:%02X:00.0", pci->bus);
     return card_error(device);
 }
@@ -290,3 +290,22 @@ int nvmlEventSetWait_v2(struct event_set *set, struct event *event, unsigned tim
     usleep(timeout_ms * 1000);
     return TIMEOUT;
 }
+
+/* Only torch calls the following functions. It fails if one of them is missing. */
+
+int nvmlInit(void) { return nvmlInit_v2(); }
+
+int nvmlDeviceGetHandleByPciBusId_v2(const char *bus_id, struct device **device) {
+    unsigned bus;
+    RULE(sscanf(bus_id, "%*x:%x", &bus) == 1);
+    return nvmlDeviceGetHandleByIndex_v2(bus - FIRST_BUS, device);
+}
+
+int nvmlDeviceGetComputeRunningProcesses(struct device *device, unsigned *count, void *processes) {
+    *count = 0;
+    return bus_error(device);
+}
+
+int nvmlDeviceGetGpuFabricInfoV() { return NOT_SUPPORTED; }
+int nvmlDeviceGetNvLinkRemoteDeviceType() { return NOT_SUPPORTED; }
+int nvmlDeviceGetNvLinkRemotePciInfo_v2() { return NOT_SUPPORTED; }
