@@ -302,7 +302,12 @@ impl Experiment<'_> {
         let metric = &self.spec.objective.objective_metric_name;
         let mut message =
             format!("Experiment has failed because no trial has a result for {metric}");
-        if let Some(last) = self.last_failure()? {
+        let last = match self.trials_in(TrialPhase::Succeeded).next_back() {
+            // Without a best trial, one that has succeeded has no result either, and says why.
+            Some(trial) => self.message_of(trial, TrialPhase::Succeeded)?,
+            None => self.last_failure()?,
+        };
+        if let Some(last) = last {
             message += &format!(". The last: {last}");
         }
         status.fail(&message, self.view.now);

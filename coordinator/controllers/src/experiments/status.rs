@@ -2,7 +2,7 @@
 
 use muster_kinds::UnreadableStatus;
 use muster_kinds::experiments::{
-    BestObservation, Counts, ExperimentStatus, Optimal, TRIALS, TrialPhase,
+    BestObservation, ConditionType, Counts, ExperimentStatus, Optimal, TRIALS, TrialPhase,
 };
 use muster_model::{Millis, Severity, Timestamp};
 use muster_state::{Index, Notice, OwnedIndex};
@@ -130,9 +130,16 @@ impl Experiment<'_> {
 
         for (_, key) in ended {
             self.update_front(&mut status.pareto_front, key)?;
-            let observation = trial::status(self.view, key)?.observation;
-            let Some(observation) = observation else { continue };
+            let trial = trial::status(self.view, key)?;
+            let Some(observation) = trial.observation else { continue };
             let objective = &self.spec.objective;
+            if status.first_failure.is_none()
+                && trial.conditions.is_true(ConditionType::Succeeded)
+                && !observation.has_result(objective)
+            {
+                status.first_failure = self.message_of(key, TrialPhase::Succeeded)?;
+            }
+
             let value = observation.value(objective);
             let is_best = match value {
                 Some(value) => {

@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use muster_client::{Client, api};
 use muster_controllers::ExperimentResults;
+use muster_kinds::experiments::ConditionType;
 use muster_model::ObjectMeta;
 use serde_json::Value;
 
@@ -34,6 +35,17 @@ impl Results {
         // The trials of an earlier experiment of this name may not have been deleted yet.
         trials.retain(|trial| trial.owner().is_some_and(|owner| owner.uid == experiment.uid()));
         Ok(Self(ExperimentResults::read(experiment, trials)?))
+    }
+
+    /// Describes each trial that has succeeded without a result, as `NAME: REASON`.
+    pub(crate) fn discarded(&self) -> Vec<String> {
+        let lacking = self.trials.iter().filter(|trial| !trial.metrics.contains_key(&self.metric));
+        let described = lacking.filter_map(|trial| {
+            let end = trial.status.conditions.end()?;
+            (end.kind == ConditionType::Succeeded)
+                .then(|| format!("{}: {}", trial.name, end.message))
+        });
+        described.collect()
     }
 }
 

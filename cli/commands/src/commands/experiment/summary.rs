@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::queued::QueuedTrials;
 use super::results::Results;
-use crate::output::{TextTable, line, print_rows};
+use crate::output::{TextTable, line, print_rows, printable};
 
-/// How many of the best trials are shown.
+/// How many trials a list shows.
 const MAX_TRIALS_SHOWN: usize = 10;
 /// The maximum width of a sparkline, in characters.
 const SPARKLINE_WIDTH: usize = 60;
@@ -26,6 +26,14 @@ pub(crate) fn show(results: &Results, queued: &QueuedTrials) {
         "\nTrials:      {}",
         if states.is_empty() { "none".into() } else { states.join(", ") }
     ));
+    let discarded = results.discarded();
+    for trial in discarded.iter().take(MAX_TRIALS_SHOWN) {
+        line(format!("  {}", printable(trial)));
+    }
+    if discarded.len() > MAX_TRIALS_SHOWN {
+        line(format!("  and {} more without a result", discarded.len() - MAX_TRIALS_SHOWN));
+    }
+
     let best = results.best_so_far();
     let (Some((_, first)), Some((_, last))) = (best.first(), best.last()) else { return };
     line(format!("\nBest {} so far, trial by trial: from {first} to {last}", results.metric));

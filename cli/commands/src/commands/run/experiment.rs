@@ -202,11 +202,8 @@ pub(super) async fn follow_all(
             print_message(format!("{} was stopped", experiment.name));
         }
 
-        let without_result = status.counts.trials_failed + status.counts.trial_metrics_unavailable;
-        if without_result > 0 && status.best_trial().is_some() {
-            let trials = status.counts.trials;
-            let name = &experiment.name;
-            print_message(format!("{name}: no result from {without_result} of {trials} trials"));
+        if status.best_trial().is_some() {
+            report_missing_results(client, &ended, &status).await;
         }
 
         let best_job = match status.best_trial() {
@@ -238,6 +235,25 @@ pub(super) async fn follow_all(
         print_value(&Value::Array(results), args.output.output)?;
     }
     Ok(exit)
+}
+
+/// Says how many trials of an experiment have no result, if any.
+async fn report_missing_results(client: &Client, experiment: &Value, status: &ExperimentStatus) {
+    let name = experiment.name();
+    let mut missing = status.counts.trials_failed + status.counts.trial_metrics_unavailable;
+    // The status does not count the trials that have succeeded without a result.
+    if status.first_failure.is_some() {
+        match Results::fetch(client, experiment).await {
+            Ok(results) => missing += results.discarded().len(),
+            Err(failure) => {
+                print_message(format!("warning: cannot read the trials of {name}: {failure}"));
+            }
+        }
+    }
+    if missing > 0 {
+        let trials = status.counts.trials;
+        print_message(format!("{name}: no result from {missing} of {trials} trials"));
+    }
 }
 
 /// Names the files that are deleted with the trials of an experiment, `except` those of one trial.

@@ -77,5 +77,7 @@ fn a_trial_whose_weights_are_not_finite_neither_wins_with_its_last_value_nor_fai
         let metric = &status["currentOptimalTrial"]["observation"]["metrics"][0];
         assert_eq!(metric["min"], best, "{strategy} {losses:?}");
         assert_eq!(status["trialsSucceeded"], 2);
+        let is_named = status["firstFailure"].to_string().contains("weights ended NaN");
+        assert_eq!(is_named, best == "0.5", "{status:#}");
     }
 }
