@@ -93,6 +93,17 @@ fn a_record_has_the_root_marker_and_what_it_lacks_is_no_difference() {
 }
 
 #[test]
+fn a_comparison_shows_that_a_run_was_not_observed() {
+    let project = Project::new("fit.sh", "true");
+    muster(&project, &format!("run {FIT}")).ok();
+    muster(&project, &format!("run --no-observe {FIT}")).ok();
+    let compared = muster(&project, "diff fit@1 fit@2").ok().stdout;
+    assert_has(&compared, &["muster.dev/observe - false"]);
+    let observed = muster(&project, "diff fit@1 fit@1 -o json").ok().stdout;
+    assert!(!observed.contains("muster.dev/observe"), "{observed}");
+}
+
+#[test]
 fn a_run_without_its_code_is_not_repeated() {
     let project = Project::new("fit.sh", "true");
     muster(&project, &format!("run --name expired {FIT}")).ok();

@@ -2,6 +2,7 @@
 
 use muster_apiserver::Caller;
 use muster_controllers::run_record::{self, measured_role};
+use muster_model::annotations::OBSERVE;
 use muster_model::run_record::{RunRecord, Software, SoftwareSource, THREADS_VARIABLE};
 use muster_model::secrets::{variable_without_secrets, without_secrets};
 use muster_model::{
@@ -66,6 +67,9 @@ fn add_role(facts: &mut Facts, role: &RoleSpec, prefix: &str) {
     facts.add(Section::Environment, format!("{prefix}uses GPUs"), role.uses_gpus());
 
     let pod = &role.pod;
+    if !pod.options().is_observed() {
+        facts.add(Section::Environment, format!("{prefix}{OBSERVE}"), false);
+    }
     for container in pod.containers.iter().chain(&pod.init_containers) {
         if container.name == pod.main_container().name {
             add_container(facts, container, prefix);
