@@ -18,12 +18,17 @@ if TYPE_CHECKING:
     from typing import Any
 
 _LIGHTNING_LOGGING = "trainer.connectors.logger_connector.logger_connector"
+_LIGHTNING_DEVICES = "trainer.connectors.accelerator_connector"
 # For each module of a library, the module of this package and the function that is called with it.
 ATTACHMENTS = {
     "torch": ("hooks", "attach"),
     "transformers.trainer_callback": ("trainer", "attach"),
     f"lightning.pytorch.{_LIGHTNING_LOGGING}": ("lightning", "attach"),
     f"pytorch_lightning.{_LIGHTNING_LOGGING}": ("lightning", "attach"),
+    f"lightning.pytorch.{_LIGHTNING_DEVICES}": ("lightning_ranks", "attach"),
+    f"pytorch_lightning.{_LIGHTNING_DEVICES}": ("lightning_ranks", "attach"),
+    "lightning.fabric.connector": ("lightning_ranks", "attach"),
+    "lightning_fabric.connector": ("lightning_ranks", "attach"),
     "deepspeed.comm.comm": ("deepspeed", "attach"),
     "keras.src.callbacks": ("keras", "attach"),
     "tf_keras.src.callbacks": ("keras", "attach"),

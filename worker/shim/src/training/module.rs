@@ -110,6 +110,7 @@ const OBSERVER_SOURCES: &[(&str, &str)] = &sources![
     "hooks.py",
     "keras.py",
     "lightning.py",
+    "lightning_ranks.py",
     "logged.py",
     "place.py",
     "replicas.py",
