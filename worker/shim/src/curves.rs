@@ -93,6 +93,10 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
+    pub(crate) fn has_curves(&self) -> bool {
+        !self.tracks.is_empty()
+    }
+
     /// Creates no file before the first point.
     pub(crate) fn new(log: &Path, limit_bytes: u64) -> Self {
         let now = Instant::now();

@@ -23,6 +23,7 @@ mod blame;
 mod checkpoint;
 mod containers;
 mod curves;
+mod early_failure;
 mod early_signal;
 mod exec;
 mod gpu_probe;

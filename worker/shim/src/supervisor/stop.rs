@@ -279,6 +279,9 @@ impl Supervisor {
         let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
         let status = self.excuse_warm_start(status);
         let has_failed = !status.is_success() && !self.shutdown.is_requested();
+        if has_failed {
+            self.explain_early_failure(&status);
+        }
         if let Some(directory) = self.substitute_directory.take()
             && (has_failed || directory.may_have_files())
         {

@@ -47,6 +47,7 @@ pub(crate) struct Observers {
     /// When the processes have continued in a new generation.
     adopted_at: Option<Instant>,
     has_failed: bool,
+    has_seen_step: bool,
     /// The first failure, until it is taken.
     pub(crate) failure: Option<String>,
     /// The values for the curves, until they are taken.
@@ -91,6 +92,7 @@ impl Observers {
             Err(error) => return self.fail(&format!("an observer's report is invalid: {error}")),
         };
 
+        self.has_seen_step |= signals.steps > 0;
         let received = Instant::now();
         if let Some(process) = self.processes.get_mut(&connection) {
             process.signals = signals;
@@ -148,6 +150,10 @@ impl Observers {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.processes.is_empty()
+    }
+
+    pub(crate) fn has_seen_step(&self) -> bool {
+        self.has_seen_step
     }
 
     fn living(&self) -> impl Iterator<Item = &Observed> {
