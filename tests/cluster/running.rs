@@ -1,5 +1,6 @@
 //! `muster run -- PROGRAM`: training without a manifest.
 
+mod as_without_muster;
 mod earlier_runs;
 mod idle;
 mod in_place;

@@ -103,6 +103,28 @@ print('servers:', len(os.listdir(os.path.join(os.environ['MUSTER_AGENT_SOCKET'].
 }
 
 #[test]
+#[ignore = "verify: needs root"]
+fn compiled_kernels_are_kept_for_each_account_and_image() {
+    let Some(node) = Node::start() else { return };
+    let Some(image) = node.image() else { return };
+    let inductor = "/tmp/torchinductor_name";
+    for (kind, image, folders) in [
+        ("host", None, inductor.to_owned()),
+        ("image", Some(&*image), format!("{inductor} $HOME/.triton/cache")),
+    ] {
+        let script = format!(
+            "for it in {folders}; do mkdir -p $it; echo >>$it/a; echo starts=$(wc -l <$it/a); done"
+        );
+        for (user, starts) in [("ada", 1), ("bob", 1), ("ada", 2)] {
+            let job = Job::shell(&format!("{kind}-{starts}"), 0, &script).env("LOGNAME", "name");
+            let output = node.run(user, in_image(job, image)).ok().stdout;
+            let count = output.matches(&format!("starts={starts}\n")).count();
+            assert_eq!(count, folders.split(' ').count(), "{kind} {user}: {output}");
+        }
+    }
+}
+
+#[test]
 #[ignore = "long: a standby under an account"]
 fn a_standby_runs_as_its_job() {
     let Some(node) = node_with_package() else { return };

@@ -28,7 +28,7 @@ fn files_in_tmp_outlast_restarts_failure_and_the_next_run() {
         muster(&[&["run", "--no-install"], options, &["--", "sh", "-e", "train.sh"]].concat())
     };
     let read = |path: &str| fs::read_to_string(project.path().join(path)).unwrap();
-    let cache = "mkdir /tmp/torchinductor_root; echo >/tmp/torchinductor_root/kernel";
+    let cache = "mkdir -p /tmp/torchinductor_root; echo >/tmp/torchinductor_root/kernel";
 
     let script = "echo >>starts; n=$(wc -l <starts); mkdir /tmp/out; cd /tmp/out
         echo $n >model; echo $n >start-$n; exit 1";

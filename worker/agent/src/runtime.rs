@@ -18,8 +18,8 @@ pub use inputs::{InputCopy, Inputs};
 pub use logs::{Entry, LogChunk, LogError, LogQuery, LogStream, Stamp, Stream};
 pub use muster_agent_core::{Observation, Update};
 pub(crate) use process::{
-    ACCOUNTS_DIR, CLAIMS, LIST_FILE, MERGE_REQUEST_PREFIX, MODELS_DIR, ORPHANS_DIR,
-    highest_account, moved_list, release_copy,
+    ACCOUNTS_DIR, CLAIMS, KERNELS_DIR, KernelCache, LIST_FILE, MERGE_REQUEST_PREFIX, MODELS_DIR,
+    ORPHANS_DIR, highest_account, moved_list, release_copy,
 };
 pub use process::{Config, Error, ProcessRuntime, ShimCommand};
 

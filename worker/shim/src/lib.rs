@@ -23,6 +23,7 @@ mod image;
 mod imports;
 pub mod installed;
 mod keeper;
+pub mod kernels;
 mod lease;
 mod leases;
 pub mod log_file;

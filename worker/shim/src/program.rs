@@ -185,6 +185,9 @@ fn locate(
             }
         };
 
+        if let Some(replica) = work_dir.parent() {
+            crate::kernels::link(replica, container, &environment, user.as_ref());
+        }
         if training::is_observed(&launch.spec.role.pod) {
             training::precede_sitecustomize(&mut environment, Path::new(&directory));
         }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::image_puller::images_folder;
+use crate::runtime::{KERNELS_DIR, KernelCache};
 
 /// The file in the agent's data directory from which commands learn the agent's settings.
 const SETTINGS_FILE: &str = "caches.json";
@@ -41,11 +42,18 @@ pub(super) enum CacheKind {
     Folders,
     Models,
     DataSets,
+    Kernels,
 }
 
 impl CacheKind {
-    const ALL: [Self; 5] =
-        [Self::Environments, Self::Images, Self::Folders, Self::Models, Self::DataSets];
+    const ALL: [Self; 6] = [
+        Self::Environments,
+        Self::Images,
+        Self::Folders,
+        Self::Models,
+        Self::DataSets,
+        Self::Kernels,
+    ];
 
     fn name(self) -> &'static str {
         match self {
@@ -54,6 +62,7 @@ impl CacheKind {
             Self::Folders => "folders",
             Self::Models => "models",
             Self::DataSets => "data-sets",
+            Self::Kernels => "kernels",
         }
     }
 
@@ -64,8 +73,8 @@ impl CacheKind {
             Self::Environments | Self::Images => 25,
             Self::Folders => 5,
             Self::Models => 15,
-            // They take what the others leave, because other nodes can send them again.
-            Self::DataSets => 0,
+            // They take what the others leave, because they can be sent or compiled again.
+            Self::DataSets | Self::Kernels => 0,
         }
     }
 }
@@ -136,7 +145,11 @@ impl NodeCaches {
             size: self.open(*kind, None).map_or(0, |cache| cache.usage()),
         };
         let data_sets = self.path(CacheKind::DataSets);
-        let is_shown = |kind: &&CacheKind| **kind != CacheKind::DataSets || data_sets.exists();
+        let is_shown = |kind: &&CacheKind| match kind {
+            CacheKind::DataSets => data_sets.exists(),
+            CacheKind::Kernels => KernelCache::new(&self.data).usage() > 0,
+            _ => true,
+        };
         let pools = self.pools().into_iter().map(|kinds| BudgetUsage {
             limit: Some(self.limit(&kinds)).filter(|limit| *limit < u64::MAX),
             caches: kinds.iter().filter(is_shown).map(measure).collect(),
@@ -163,6 +176,7 @@ impl NodeCaches {
             CacheKind::Folders => self.data.join("parts"),
             CacheKind::Models => self.data.join(crate::runtime::MODELS_DIR),
             CacheKind::DataSets => self.data.join("data-sets"),
+            CacheKind::Kernels => self.data.join(KERNELS_DIR),
         }
     }
 
@@ -210,6 +224,7 @@ impl NodeCaches {
             CacheKind::Images => Box::new(muster_images::Store::open(&path).ok()?),
             CacheKind::Models => Box::new(muster_models::Store::new(path)),
             CacheKind::DataSets => Box::new(DataSetStore::new(path)),
+            CacheKind::Kernels => Box::new(KernelCache::new(&self.data)),
             CacheKind::Folders => Box::new(FolderCache {
                 store: muster_folders::Store::open(&path).ok()?,
                 in_use: new_folder.into_iter().collect(),
@@ -239,7 +254,7 @@ mod tests {
 
         let explicit = NodeCaches { budget: Some(1_400), ..default };
         assert_eq!(limits(&explicit), [Some(1_400)]);
-        assert_eq!(CacheKind::ALL.map(|kind| explicit.share(kind)), [500, 500, 100, 300, 0]);
+        assert_eq!(CacheKind::ALL.map(|kind| explicit.share(kind)), [500, 500, 100, 300, 0, 0]);
         explicit.save();
         assert_eq!(NodeCaches::load(&data).unwrap(), Some(explicit));
     }

@@ -33,6 +33,7 @@ pub(super) fn mount_all(
     account: &Account,
 ) -> Result<(), Failure> {
     let pod = &launch.spec.role.pod;
+    let kernels = crate::kernels::cache_of(directory);
     let containers = pod.init_containers.iter().chain(&pod.containers).zip(&launch.containers);
     for (index, (container, plan)) in containers.enumerate() {
         let Some(image) = &plan.image else { continue };
@@ -49,6 +50,7 @@ pub(super) fn mount_all(
         let mut written: Vec<&Path> = SYSTEM_DIRS.into_iter().map(Path::new).collect();
         written.extend([directory, Path::new(&image.working_dir)]);
         written.extend(launch.lent_credentials());
+        written.extend(kernels.as_deref());
         written.extend(image.submit_dir.as_deref());
         written.extend(image.volumes.iter().map(Path::new));
         written.extend(container.working_dir.iter().map(Path::new));

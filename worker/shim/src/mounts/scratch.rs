@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
 use muster_model::annotations::{RESTART_ARGS, WORKSPACE, Workspace};
@@ -232,6 +232,13 @@ impl Scratch {
 /// Whether the replica in `directory` has got a `/tmp` of its own.
 pub fn has_own_tmp(directory: &Path) -> bool {
     directory.join(MOUNTS_DIR).join(SCRATCH_DIR).join(OWN_TMP_DIR).exists()
+}
+
+/// Whether `path` is that `/tmp` in this thread's mount namespace.
+pub(crate) fn is_own_tmp(directory: &Path, path: &Path) -> bool {
+    let identity = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    let own = identity(&directory.join(MOUNTS_DIR).join(SCRATCH_DIR).join(OWN_TMP_DIR));
+    own.is_some() && own == identity(path)
 }
 
 /// Returns where the files are that the main container writes to a private `/tmp`, relative to the

@@ -213,7 +213,7 @@ impl Supervisor {
     }
 
     /// Returns the additional host mounts for containers that have an image as their root: the
-    /// remote shell, the Python module and NCCL's files. Also sets the matching variables.
+    /// remote shell, the Python module, NCCL's files and the kernels. Also sets their variables.
     fn tools_for_images(&mut self) -> Result<Vec<Bind>, Failure> {
         let shell = self.remote_shell()?;
         if let Some(notice) = shell.notice {
@@ -226,7 +226,11 @@ impl Supervisor {
             }
         }
         let nccl = nccl_config::binds(&self.launch.node.portable);
-        Ok([shell.binds, self.agent_folders(), nccl].concat())
+        let kernels = crate::kernels::cache_of(&self.directory).map(|cache| {
+            let path = cache.display().to_string();
+            Bind { source: path.clone(), target: path, read_only: false }
+        });
+        Ok([shell.binds, self.agent_folders(), nccl, kernels.into_iter().collect()].concat())
     }
 
     /// Starts the next init container, or marks the replica ready if none is left.

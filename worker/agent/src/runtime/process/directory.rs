@@ -20,6 +20,7 @@
 //! base-users/<job uid>/           which base a job's copy uses, and how
 //! mount-points.json               where jobs have found other file systems
 //! parts/                          cached parts of sent folders
+//! kernels/<digest>/               what `torch.compile` and Triton have compiled
 //! models/                         the cache of models
 //! modules/<random name>/          a copy of the Python module, to which replicas have links
 //! warm/                           the program and the sockets of fork servers

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use muster_model::JobOrigin;
 use muster_outputs::{Class, TMP_FOLDER};
+use muster_shim::kernels::{INDUCTOR_PREFIX, is_link_name};
 use muster_shim::record::Launch;
 use rustix::fs::{Mode, OFlags, open};
 use tracing::warn;
@@ -47,7 +48,7 @@ const CACHE_PREFIXES: [&str; 23] = [
     "torch-shm-dir-",
     "torch_extensions",
     "torchelastic_",
-    "torchinductor_",
+    INDUCTOR_PREFIX,
     "triton_cache",
 ];
 /// The same for the files that TensorFlow and nvcc generate.
@@ -178,7 +179,8 @@ impl Target {
         let metadata = entry.metadata()?;
         let is_wanted =
             self.only.as_ref().is_none_or(|only| only.iter().any(|top| path.starts_with(top)));
-        if !is_wanted || is_cache(&path, metadata.is_dir()) {
+        let is_kernel_link = metadata.is_symlink() && is_link_name(&path);
+        if !is_wanted || is_kernel_link || is_cache(&path, metadata.is_dir()) {
             return Ok(());
         }
 

@@ -35,6 +35,7 @@ use super::directory;
 use super::gpu_access;
 use super::isolation;
 use super::kept_tmp;
+use super::kernels::KernelCache;
 use super::shared::{Key, Shared};
 use super::shim_link::ShimLink;
 use super::sweep;
@@ -420,6 +421,9 @@ fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, 
         isolation::plan(shared, &mut launch, &environments, chosen, helpers)?;
     }
 
+    if let Err(error) = KernelCache::new(shared.data.path()).provide(&path, &mut launch) {
+        tracing::warn!(replica = launch.spec.name, %error, "no cache for compiled kernels");
+    }
     if let Err(error) = shared.fork_servers.offer(&mut launch, &environments, &shared.data) {
         tracing::warn!(replica = launch.spec.name, %error, "no warm start");
     }

@@ -26,6 +26,7 @@ use super::folder;
 use super::gpu_access;
 use super::index_hint;
 use super::kept_tmp;
+use super::kernels;
 use super::merge;
 use super::models;
 use super::observed_run::Watch;
@@ -383,6 +384,8 @@ impl Replica {
             let has_run = !matches!(exit.status, ExitStatus::NeverStarted);
             watch.finish(has_run, exit.status.is_success()).await;
         }
+
+        kernels::release(&shared, &shim.launch);
 
         // A replica that has ended by itself in the meantime keeps its status.
         if let Some(reason) = eviction

@@ -128,7 +128,8 @@ fn account_groups(launch: &Launch) -> Vec<u32> {
 /// folders.
 fn server_confinement(launch: &Launch, data: &DataDirectory) -> Option<Confinement> {
     let mut confinement = launch.isolation.as_ref()?.confinement.clone();
-    let own = [data.replicas(), data.logs(), data.copies_of(&launch.spec.job_uid)];
+    let kernels = data.path().join(super::KERNELS_DIR);
+    let own = [data.replicas(), data.logs(), kernels, data.copies_of(&launch.spec.job_uid)];
     confinement.paths.retain(|path| !own.iter().any(|folder| path.starts_with(folder)));
     confinement.paths.push(servers_folder(launch, data));
     Some(Confinement::new(confinement.account, confinement.paths))
