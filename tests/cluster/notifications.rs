@@ -130,6 +130,27 @@ fn each_ending_reaches_its_webhooks_although_another_one_hangs() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
+fn a_dry_run_refuses_an_unknown_webhook_although_its_name_is_taken() {
+    let instance = Instance::up();
+    let work = tempfile::tempdir().unwrap();
+    let run = |options: &str, program: &str| {
+        let line = format!("run {options} --image busybox -- {program}");
+        let mut command = instance.command(&line.split(' ').collect::<Vec<_>>());
+        Outcome::of(command.current_dir(&work).output().unwrap())
+    };
+    run("--name ended", "true").ok();
+    run("--name active -d", "sleep 600").ok();
+
+    for name in ["ended", "active"] {
+        run(&format!("--name {name} --dry-run"), "true").ok();
+        let refused = run(&format!("--name {name} --dry-run --notify chat"), "true");
+        assert!(refused.code != 0 && refused.stderr.contains("no webhook chat"), "{refused:?}");
+        assert!(refused.stderr.contains(&format!("{name} is invalid")), "{refused:?}");
+    }
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
 fn a_job_may_name_a_webhook_of_the_same_file() {
     let instance = Instance::up();
     let chat = Receiver::start(200);

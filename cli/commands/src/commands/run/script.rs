@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use muster_client::Client;
+use muster_client::{Client, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::nodes::LabelledNode;
 use muster_launch::paths::make_relative;
@@ -11,7 +11,7 @@ use muster_launch::scheduling::KnownNames;
 use muster_launch::search::SearchSpec;
 use muster_launch::training::{Cluster, Request, build};
 use muster_model::annotations::{WORKSPACE, Workspace};
-use muster_model::{ErrorCode, ObjectMeta};
+use muster_model::{ErrorCode, MetaField, ObjectMeta};
 use muster_shim::names_file_in;
 use serde_json::Value;
 
@@ -227,15 +227,34 @@ pub(super) async fn print(
 /// Validates a manifest with the coordinator and prints its warnings. Conflicts with an existing
 /// job are ignored.
 async fn check(client: &Client, global: &Global, manifest: &Value) -> Result<(), Failure> {
+    let reply = validate(client, global, manifest).await?;
+    if !reply.refused.is_empty() {
+        // A conflict hides what only the creation of a job checks, so try a name that is free.
+        let mut renamed = manifest.clone();
+        let free_name = format!("dry-run-{}", std::process::id());
+        renamed.set_meta(MetaField::Name, free_name.as_str());
+        // A limit that refuses one more job may still allow a replacement.
+        if let Err(failure) = validate(client, global, &renamed).await
+            && failure.code() == Some(ErrorCode::INVALID_MANIFEST)
+        {
+            return Err(failure.map(|message| message.replace(&free_name, manifest.name())));
+        }
+    }
+    reply.applied.iter().for_each(show_warnings);
+    Ok(())
+}
+
+/// Submits a manifest as a dry run. Fails only if the manifest itself is at fault.
+async fn validate(
+    client: &Client,
+    global: &Global,
+    manifest: &Value,
+) -> Result<api::ApplyReply, Failure> {
     let bytes = manifest.to_string().into_bytes();
     let manifest =
         Manifest { name: "the manifest".into(), bytes, directory: ".".into(), folder: None };
     let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };
-    let mut reply = submit(client, &manifest, &global.namespace, options).await?;
-    reply.refused.retain(is_bad_manifest);
-    if !reply.refused.is_empty() {
-        return Err(refused(&manifest, &with_flags(reply.refused)));
-    }
-    reply.applied.iter().for_each(show_warnings);
-    Ok(())
+    let reply = submit(client, &manifest, &global.namespace, options).await?;
+    let faults: Vec<_> = reply.refused.iter().filter(|it| is_bad_manifest(it)).cloned().collect();
+    if faults.is_empty() { Ok(reply) } else { Err(refused(&manifest, &with_flags(faults))) }
 }
