@@ -18,6 +18,8 @@ LIBRARY_FOLDERS = ("/site-packages/", "/dist-packages/", "/torchinductor_", "<ev
 DECORATORS = ("wrapper", "wrapped", "wrapped_func", "inner", "decorate_context", "compile_wrapper")
 # The files from which a thread waits for a collective.
 WAITING_FILES = ("/torch/distributed/", "/torch/autograd/", "/torch/nn/parallel/")
+# The files that call a process group, for the program and for the constructor of DDP.
+DISTRIBUTED_FILES = ("/torch/distributed/distributed_c10d.py", "/torch/distributed/utils.py")
 MAX_BACKWARD_LINES = 3
 
 
@@ -28,6 +30,10 @@ def is_users(file: str) -> bool:
 def may_wait_for_collective(frame: FrameType) -> bool:
     file = frame.f_code.co_filename
     return any(part in file for part in WAITING_FILES) or file.endswith("/torch/_ops.py")
+
+
+def is_in_distributed_call(frame: FrameType) -> bool:
+    return frame.f_code.co_filename.endswith(DISTRIBUTED_FILES)
 
 
 def stack_of(innermost: FrameType) -> list[FrameType]:

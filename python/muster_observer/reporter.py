@@ -173,6 +173,7 @@ class Reporter:
             "longest_gap": int(self._waiting.longest_step * 1000),
             "still_for": int((self._looked_at - self._moved_at) * 1000),
             "place": place.describe(frame) if frame and self._stop.locked() else None,
+            "is_in_distributed_call": frame is not None and place.is_in_distributed_call(frame),
             **(self._waits or {}),
             "waiting": self._waiting.summary() if self._sees_waiting else None,
             **(sampler.signals() if sampler else {}),

@@ -207,13 +207,23 @@ fn a_lone_recv_and_nan_get_findings_but_no_slow_pipeline_with_older_torch() {
     tell_faults_from_a_slow_pipeline(Torch::V2_10);
 }
 
-#[test]
-#[ignore = "long: waits for two minutes"]
-fn an_idle_start_is_reported_but_not_restarted() {
-    let Some(node) = Node::up(Torch::Newest) else { return };
+fn report_idle_start(version: Torch) {
+    let Some(node) = Node::up(version) else { return };
     node.run("start", &["--hang-after=30s"]);
     node.expect("start", "Stalled", &[("rank 0", "start")]);
     assert_eq!(node.instance.wait_for_phase("start", "Running")["generation"], 1);
+}
+
+#[test]
+#[ignore = "long: waits for two minutes"]
+fn an_idle_start_is_reported_but_not_restarted_with_the_newest_torch() {
+    report_idle_start(Torch::Newest);
+}
+
+#[test]
+#[ignore = "long: waits for two minutes"]
+fn an_idle_start_is_reported_but_not_restarted_with_older_torch() {
+    report_idle_start(Torch::V2_10);
 }
 
 #[test]

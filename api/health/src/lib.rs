@@ -74,6 +74,9 @@ pub struct Signals {
     pub still_for: Millis,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
+    /// Whether the training thread is in a call of `torch.distributed`. While NCCL connects its
+    /// ranks, it blocks there, and no collective is recorded yet.
+    pub is_in_distributed_call: bool,
     /// The process groups to which it belongs. Reported only while it is still and a collective is
     /// unfinished.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -23,7 +23,7 @@ const IDLE_DELAY: Millis = Millis(15_000);
 #[derive(Debug)]
 pub(crate) struct Stuck {
     pub(crate) finding: Finding,
-    /// For how long its cause is known to have lasted. `None` if the program may wait on purpose,
+    /// For how long its cause is known to have lasted. `None` if the program may be healthy,
     /// so that no time justifies a restart.
     pub(crate) duration: Option<Millis>,
 }
@@ -114,9 +114,10 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
     // A rank that outlasts the others and waits for none of them has finished its training.
     let is_finishing =
         ranks.all.iter().any(Process::has_ended) && !ranks.all.iter().any(Process::is_waiting);
-    let is_awaited = |process: &Process<'_>| !process.is_waiting();
-    let waits_at_start =
-        ranks.running().any(Process::is_waiting) && ranks.all.iter().any(is_awaited);
+    let is_connecting = |it: &Process<'_>| !has_trained && it.signals.is_in_distributed_call;
+    let waits = |process: &Process<'_>| process.is_waiting() || is_connecting(process);
+    let is_any_waiting = ranks.running().any(waits);
+    let waits_at_start = is_any_waiting && !ranks.all.iter().all(waits);
     if !ranks.is_one_training || !(has_trained || waits_at_start) || is_finishing {
         return None;
     }
@@ -126,7 +127,11 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
     let is_long_enough = if has_trained {
         since_step >= stall_limit(gang, ranks) && resting(IDLE_DELAY)? >= limit(gang, MIN_STALL)
     } else {
-        resting(IDLE_DELAY)? >= MIN_IDLE_START
+        // NCCL may keep a core busy while it connects.
+        let rest = |it: &Process<'_>| {
+            if is_connecting(it) { it.signals.still_for } else { rest_time(it, IDLE_DELAY) }
+        };
+        ranks.running().map(rest).min()? >= MIN_IDLE_START
     };
     if !is_long_enough {
         return None;
@@ -138,10 +143,9 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
         return None;
     }
 
-    let is_any_waiting = !waiting.is_empty();
     let groups = evidence::group(ranks.all.iter().map(|process| {
         let fact = Fact::of_stuck(process);
-        if is_any_waiting && !fact.is_suspect && !process.is_waiting() {
+        if is_any_waiting && !fact.is_suspect && !waits(process) {
             (*process, Fact { place: fact.place, ..Fact::suspect("uses no CPU time") })
         } else {
             (*process, fact)
@@ -177,8 +181,12 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
         advice: with_stacks(gang, advice),
         replica: suspect.map(|process| process.replica),
     };
+    // The `send` of a pipeline's stage is also unfinished while its GPU still computes.
+    let may_be_slow_stage = ranks.all.iter().all(|process| process.signals.waits_on_device())
+        && ranks.all.iter().any(|process| process.signals.transfer.is_some());
     // A restart needs proof, and a rank may have worked until it was first seen to be idle.
-    Some(Stuck { finding, duration: has_trained.then_some(since_step.min(resting(Millis(0))?)) })
+    let duration = since_step.min(resting(Millis(0))?);
+    Some(Stuck { finding, duration: (has_trained && !may_be_slow_stage).then_some(duration) })
 }
 
 /// Returns for how long a process has done no work, if its shim has noticed that `delay` later.

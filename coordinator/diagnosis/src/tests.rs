@@ -243,6 +243,18 @@ fn sends_and_receives_are_a_deadlock_only_if_no_rank_can_serve_them() {
 }
 
 #[test]
+fn hang_after_does_not_restart_a_pipeline_whose_stage_may_still_compute() {
+    let mut ranks = idle(2, 100);
+    let restarts = |ranks: &[ProcessHealth]| {
+        verdict(ranks, |gang| gang.hang_after = Some(Millis(30_000))).must_restart
+    };
+    ranks[0].signals.transfer = Some(Transfer { blocking: None, place: None });
+    assert!(restarts(&ranks), "the other stage is idle");
+    ranks[1].signals.transfer = ranks[0].signals.transfer.clone();
+    assert!(!restarts(&ranks));
+}
+
+#[test]
 fn a_start_that_waits_for_an_idle_rank_is_reported_but_never_restarted() {
     let start = |seconds| {
         let mut ranks = idle(2, seconds);
@@ -257,6 +269,13 @@ fn a_start_that_waits_for_an_idle_rank_is_reported_but_never_restarted() {
     assert_eq!(judged(&start(119)), Verdict::default());
     assert_eq!(found(&start(120)), [(Stalled, Some(0))]);
     assert!(!judged(&start(9000)).must_restart);
+
+    let mut connecting = start(120);
+    connecting[1].signals.groups.clear();
+    connecting[1].idle_for = Millis(0);
+    assert_eq!(found(&connecting), []);
+    connecting[1].signals.is_in_distributed_call = true;
+    assert_eq!(found(&connecting), [(Stalled, Some(0))]);
 
     let mut compiling = start(9000);
     compiling[0].idle_for = Millis(0);
