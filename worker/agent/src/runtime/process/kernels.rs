@@ -84,8 +84,13 @@ impl KernelCache {
 
 impl Cache for KernelCache {
     fn usage(&self) -> u64 {
-        let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
-        entries.map(|entry| size_of_entry(&entry.path())).sum()
+        match self.entries() {
+            Ok(entries) => entries.iter().map(|entry| entry.size).sum(),
+            Err(error) => {
+                warn!(%error, "cannot measure the compiled kernels");
+                0
+            }
+        }
     }
 
     fn entries(&self) -> io::Result<Vec<Entry>> {
