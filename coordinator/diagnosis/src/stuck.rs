@@ -14,6 +14,8 @@ const MIN_DEADLOCK: Millis = Millis(20_000);
 const MIN_STALL: Millis = Millis(60_000);
 /// The time without work after which a start is reported. Compilers and downloads do work.
 const MIN_IDLE_START: Millis = Millis(120_000);
+/// The limit for a stall that may be a slow stage. It is half of NCCL's default timeout.
+const MIN_PIPELINE_STALL: Millis = Millis(300_000);
 /// A stall lasts this many times as long as the longest earlier gap between two steps.
 const STALL_RATIO: u64 = 10;
 /// A shim notices that a process is idle up to this much later.
@@ -111,12 +113,13 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
     let is_loading = |it: &Process<'_>| it.signals.place.as_ref().is_some_and(|it| it.is_loading);
     // Before two steps, nothing tells how long a rank may wait, for example for a compiler.
     let has_trained = ranks.running().any(|it| it.signals.steps >= 2 || is_loading(it));
-    // A rank that outlasts the others and waits for none of them has finished its training.
-    let is_finishing =
-        ranks.all.iter().any(Process::has_ended) && !ranks.all.iter().any(Process::is_waiting);
-    let is_connecting = |it: &Process<'_>| !has_trained && it.signals.is_in_distributed_call;
+    // Once any operation is recorded, the ranks have connected.
+    let may_connect = !has_trained && !ranks.all.iter().any(Process::is_waiting);
+    let is_connecting = |it: &Process<'_>| may_connect && it.signals.is_in_distributed_call;
     let waits = |process: &Process<'_>| process.is_waiting() || is_connecting(process);
     let is_any_waiting = ranks.running().any(waits);
+    // A rank that outlasts the others and waits for none of them has finished its training.
+    let is_finishing = ranks.all.iter().any(Process::has_ended) && !is_any_waiting;
     let waits_at_start = is_any_waiting && !ranks.all.iter().all(waits);
     if !ranks.is_one_training || !(has_trained || waits_at_start) || is_finishing {
         return None;
@@ -133,7 +136,10 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
         };
         ranks.running().map(rest).min()? >= MIN_IDLE_START
     };
-    if !is_long_enough {
+    // The `send` of a pipeline's stage is also unfinished while its GPU still computes.
+    let may_be_slow_stage = ranks.all.iter().all(|process| process.signals.waits_on_device())
+        && ranks.all.iter().any(|process| process.signals.transfer.is_some());
+    if !is_long_enough || (may_be_slow_stage && since_step < MIN_PIPELINE_STALL) {
         return None;
     }
 
@@ -181,9 +187,6 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
         advice: with_stacks(gang, advice),
         replica: suspect.map(|process| process.replica),
     };
-    // The `send` of a pipeline's stage is also unfinished while its GPU still computes.
-    let may_be_slow_stage = ranks.all.iter().all(|process| process.signals.waits_on_device())
-        && ranks.all.iter().any(|process| process.signals.transfer.is_some());
     // A restart needs proof, and a rank may have worked until it was first seen to be idle.
     let duration = since_step.min(resting(Millis(0))?);
     Some(Stuck { finding, duration: (has_trained && !may_be_slow_stage).then_some(duration) })

@@ -243,7 +243,7 @@ fn sends_and_receives_are_a_deadlock_only_if_no_rank_can_serve_them() {
 }
 
 #[test]
-fn hang_after_does_not_restart_a_pipeline_whose_stage_may_still_compute() {
+fn a_pipeline_whose_stage_may_still_compute_is_reported_late_and_not_restarted() {
     let mut ranks = idle(2, 100);
     let restarts = |ranks: &[ProcessHealth]| {
         verdict(ranks, |gang| gang.hang_after = Some(Millis(30_000))).must_restart
@@ -251,6 +251,12 @@ fn hang_after_does_not_restart_a_pipeline_whose_stage_may_still_compute() {
     ranks[0].signals.transfer = Some(Transfer { blocking: None, place: None });
     assert!(restarts(&ranks), "the other stage is idle");
     ranks[1].signals.transfer = ranks[0].signals.transfer.clone();
+    assert_eq!(found(&ranks), []);
+
+    for rank in &mut ranks {
+        rank.signals.since_step = Millis::from_secs(300);
+    }
+    assert_eq!(found(&ranks), [(Stalled, None)]);
     assert!(!restarts(&ranks));
 }
 
@@ -276,6 +282,10 @@ fn a_start_that_waits_for_an_idle_rank_is_reported_but_never_restarted() {
     assert_eq!(found(&connecting), []);
     connecting[1].signals.is_in_distributed_call = true;
     assert_eq!(found(&connecting), [(Stalled, Some(0))]);
+
+    let mut lone_call = start(120);
+    lone_call[0].signals.is_in_distributed_call = true;
+    assert_eq!(found(&lone_call), [(Stalled, Some(0))]);
 
     let mut compiling = start(9000);
     compiling[0].idle_for = Millis(0);
