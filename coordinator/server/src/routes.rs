@@ -47,8 +47,10 @@ impl HttpApis {
         } else if muster_kfp_api::is_api_path(path) {
             muster_kfp_api::serve(&self.context, peer, request).await
         } else if path.starts_with(MODEL_REGISTRY_ROOT) {
-            let message = "Muster does not serve the API of Kubeflow's Model Registry; keep the \
-                versions of a model with `muster model`";
+            let message = format!(
+                "{path} belongs to Kubeflow's Model Registry, which Muster does not serve; keep \
+                 the versions of a model with `muster model`"
+            );
             response::error(&ApiStatus::new(StatusReason::NotFound, message))
         } else {
             muster_apiserver::serve(&self.context, peer, request).await
