@@ -113,7 +113,7 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
     let is_loading = |it: &Process<'_>| it.signals.place.as_ref().is_some_and(|it| it.is_loading);
     // Before two steps, nothing tells how long a rank may wait, for example for a compiler.
     let has_trained = ranks.running().any(|it| it.signals.steps >= 2 || is_loading(it));
-    // Once any operation is recorded, the ranks have connected.
+    // While any rank waits in a recorded operation, the ranks are known to have connected.
     let may_connect = !has_trained && !ranks.all.iter().any(Process::is_waiting);
     let is_connecting = |it: &Process<'_>| may_connect && it.signals.is_in_distributed_call;
     let waits = |process: &Process<'_>| process.is_waiting() || is_connecting(process);
