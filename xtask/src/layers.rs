@@ -77,6 +77,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-gateway",
     "muster-katib",
     "muster-kfp-api",
+    "muster-runs",
     "muster-web",
     "muster-coordinator",
     "muster-commands",

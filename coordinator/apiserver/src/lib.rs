@@ -15,6 +15,7 @@ mod pending;
 pub mod queues;
 mod random;
 mod rest;
+pub mod subject;
 mod write;
 
 pub use access::{

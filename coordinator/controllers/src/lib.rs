@@ -34,7 +34,6 @@ mod quotas;
 mod recurring;
 pub mod replica_set;
 mod retention;
-pub mod run_record;
 mod runs;
 mod services;
 mod serving;

@@ -1,276 +1,23 @@
-//! Compares jobs or pipeline runs, for the page, `muster diff` and `muster pipeline compare`.
-
-mod code;
-mod job;
-pub(super) mod pipeline;
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher as _, RandomState};
-use std::sync::LazyLock;
+//! Serves the comparisons of jobs and of pipeline runs.
 
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::driver_status;
 use muster_apiserver::{Caller, RestContext};
-use muster_folders::{Digest, Store};
-use muster_kinds::pipelines::RUNS;
-use muster_model::run_record::{Code, LeftOut};
-use muster_model::{JobId, Uid};
-use muster_state::State;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use muster_controllers::RunProgress;
+use muster_folders::Store;
+use muster_model::Uid;
+use muster_runs::comparison::{RunName, compare};
+use muster_runs::pipeline_values::{PLOTTED_METADATA, progress_of, task_label};
+use serde_json::{Map, Value, json};
 
-pub use self::code::{CodeChanges, FileChange, readable_code};
-use super::runs::settings::{self, Source};
+use super::run;
 use super::subject::{Result, Subject, not_found};
-use super::view::truncate_text;
+use super::view::View;
 
 /// How many runs the page shows side by side.
 const MAX_COMPARED_RUNS: usize = 5;
-
-/// What differs between runs.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Comparison {
-    pub runs: Vec<RunName>,
-    pub different: Vec<Row>,
-    pub equal: Vec<Row>,
-    /// The changes from the code of the first run to that of each other one.
-    pub code: Vec<CodeChanges>,
-    /// What cannot be compared, and why.
-    pub notes: Vec<String>,
-}
-
-/// A job or a pipeline run.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct RunName {
-    pub kind: String,
-    pub namespace: String,
-    pub name: String,
-}
-
-/// One value of all runs.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Row {
-    pub section: Section,
-    pub name: String,
-    /// The value in each run, if it has one.
-    pub values: Vec<Option<String>>,
-}
-
-/// A group of rows. Causes come before results.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Section {
-    Command,
-    Parameters,
-    Inputs,
-    Variables,
-    Data,
-    Code,
-    Environment,
-    Packages,
-    Results,
-    Curves,
-}
-
-/// What is compared of one run.
-struct Facts {
-    run: RunName,
-    values: Vec<((Section, String), String)>,
-    /// The address and the digest of the version that is mounted at each path.
-    versions: BTreeMap<String, (Option<String>, String)>,
-    /// The sections that were not recorded. Their rows would look like removals.
-    unknown: Vec<Section>,
-    /// `None` for a pipeline without code of a project.
-    code: Option<Code>,
-    /// Whether the run may have executed other code than the recorded one.
-    is_code_uncertain: bool,
-    /// Whether the run is known to have run outside the image that its manifest names.
-    is_image_unused: bool,
-    left_out: LeftOut,
-    /// The directory that a job was submitted from.
-    directory: Option<String>,
-    /// `None` for a pipeline.
-    settings: Option<Source>,
-    notes: Vec<String>,
-}
-
-impl Facts {
-    fn new(subject: &Subject) -> Self {
-        let kind = subject.kind().to_owned();
-        let run =
-            RunName { kind, namespace: subject.namespace.to_string(), name: subject.name.clone() };
-        Self {
-            run,
-            values: Vec::new(),
-            versions: BTreeMap::new(),
-            unknown: Vec::new(),
-            code: None,
-            is_code_uncertain: false,
-            is_image_unused: false,
-            left_out: LeftOut::default(),
-            directory: None,
-            settings: None,
-            notes: Vec::new(),
-        }
-    }
-
-    fn add(&mut self, section: Section, name: impl Into<String>, value: impl ToString) {
-        self.values.push(((section, name.into()), value.to_string()));
-    }
-
-    /// Adds the last value of each of a job's curves.
-    fn add_curves(&mut self, state: &State, job: JobId, prefix: &str) {
-        for (name, curve) in state.curves(job).iter().flat_map(|curves| curves.iter()) {
-            if let Some(last) = curve.last() {
-                self.add(Section::Curves, format!("{prefix}{name}"), last.value());
-            }
-        }
-    }
-}
-
-/// Compares runs. Their code is compared only with a `store`, and then this blocks.
-///
-/// # Errors
-/// If a run does not exist or the caller may not see it, or jobs are mixed with pipeline runs.
-pub fn compare(
-    state: &State,
-    caller: &Caller,
-    runs: &[RunName],
-    store: Option<&Store>,
-) -> Result<Comparison> {
-    let mut all = Vec::new();
-    for RunName { kind, namespace, name } in runs {
-        let subject = Subject::new(kind, namespace, name)?;
-        subject.require(caller, "get")?;
-        let is_pipeline = subject.key().resource == RUNS;
-        if is_pipeline && runs.iter().any(|other| other.kind != *kind) {
-            let message = format!("{name} is a pipeline run; compare it with another one");
-            return Err(ApiStatus::bad_request(message));
-        }
-        let read = if is_pipeline { pipeline::facts } else { job::facts };
-        all.push(read(state, caller, &subject)?);
-    }
-    compare_facts(all, store)
-}
-
-/// Compares the code and the settings of a job with a folder that the caller has uploaded. Blocks.
-///
-/// # Errors
-/// If the job does not exist, or the caller may not see it.
-pub fn compare_with_folder(
-    state: &State,
-    caller: &Caller,
-    run: &RunName,
-    folder: Digest,
-    store: &Store,
-) -> Result<Comparison> {
-    let subject = Subject::new(&run.kind, &run.namespace, &run.name)?;
-    subject.require(caller, "get")?;
-    if subject.key().resource == RUNS {
-        return Err(ApiStatus::bad_request("compare a pipeline run with another one"));
-    }
-    let mut run =
-        Facts { values: Vec::new(), notes: Vec::new(), ..job::facts(state, caller, &subject)? };
-    // The folder also has what the run has written.
-    let outputs = state.observation(subject.job(state)?.id).and_then(|it| it.outputs);
-    for output in outputs.iter().flatten().filter(|it| it.files.is_none() && it.writer.is_own()) {
-        let path = std::path::Path::new(&run.left_out.directory).join(&output.path);
-        run.left_out.paths.push(path.display().to_string());
-    }
-
-    let mut own = Facts::new(&subject);
-    "folder".clone_into(&mut own.run.name);
-    own.code = Some(Code::Stored(folder.to_string()));
-    let project = (subject.namespace, None);
-    own.settings = Some(Source {
-        project,
-        code: Some(folder),
-        place: run.left_out.clone(),
-        uncertain: BTreeSet::new(),
-        read: BTreeSet::new(),
-    });
-    compare_facts(vec![run, own], Some(store))
-}
-
-/// Adds the digests at each path where one address stands for different files. The number of a
-/// version is given again after `--forget`.
-fn add_digests(all: &mut [Facts]) {
-    let mut first_digests = BTreeMap::new();
-    let mut targets = BTreeSet::new();
-    for (target, (address, digest)) in all.iter().flat_map(|run| &run.versions) {
-        if *first_digests.entry((target, address)).or_insert(digest) != digest {
-            targets.insert(target.clone());
-        }
-    }
-    for run in all {
-        for (target, (_, digest)) in std::mem::take(&mut run.versions) {
-            if targets.contains(&target) {
-                run.add(Section::Data, format!("{target} digest"), format!("{digest:.19}"));
-            }
-        }
-    }
-}
-
-fn compare_facts(mut all: Vec<Facts>, store: Option<&Store>) -> Result<Comparison> {
-    add_digests(&mut all);
-    job::clear_unused_images(&mut all);
-    let sources: Option<Vec<&Source>> = all.iter().map(|run| run.settings.as_ref()).collect();
-    let settings = store.zip(sources).map(|(store, sources)| settings::differing(store, &sources));
-    for (run, settings) in all.iter_mut().zip(settings.unwrap_or_default()) {
-        for (name, value) in settings.texts() {
-            run.add(Section::Parameters, name, value);
-        }
-    }
-
-    let mut notes: Vec<String> = all.iter().flat_map(|run| run.notes.clone()).collect();
-    let code = match store {
-        Some(store) => code::changes(store, &all, &mut notes)?,
-        None => Vec::new(),
-    };
-    let mut seen = BTreeSet::new();
-    notes.retain(|note| seen.insert(note.clone()));
-
-    let (mut equal, mut different): (Vec<Row>, Vec<Row>) =
-        rows(&all).partition(|row| row.values.iter().all(|value| *value == row.values[0]));
-    // Most inputs of steps only repeat a parameter or an output.
-    equal.retain(|row| row.section != Section::Inputs);
-    for row in equal.iter_mut().chain(&mut different) {
-        shorten(&mut row.values);
-    }
-    let runs = all.into_iter().map(|facts| facts.run).collect();
-    Ok(Comparison { runs, different, equal, code, notes })
-}
-
-fn rows(all: &[Facts]) -> impl Iterator<Item = Row> {
-    let mut seen = BTreeSet::new();
-    let mut keys: Vec<_> = all.iter().flat_map(|run| &run.values).map(|(key, _)| key).collect();
-    keys.retain(|key| seen.insert(*key) && all.iter().all(|run| !run.unknown.contains(&key.0)));
-    keys.sort_by_key(|(section, _)| *section);
-
-    let values: Vec<BTreeMap<_, _>> =
-        all.iter().map(|run| run.values.iter().cloned().collect()).collect();
-    keys.into_iter().map(move |key| Row {
-        section: key.0,
-        name: truncate_text(&key.1),
-        values: values.iter().map(|run| run.get(key).cloned()).collect(),
-    })
-}
-
-/// Cuts long values, so that the first difference between them stays visible.
-fn shorten(values: &mut [Option<String>]) {
-    const MAX_COMMON_CHARS: usize = 500;
-    const CONTEXT_CHARS: usize = 80;
-
-    let first = values[0].clone().unwrap_or_default();
-    let others = values.iter().flatten().filter(|value| **value != first);
-    let common = others.map(|it| it.chars().zip(first.chars()).take_while(|(a, b)| a == b).count());
-    let common = common.min().filter(|common| *common > MAX_COMMON_CHARS);
-    for value in values.iter_mut().flatten() {
-        if let Some(common) = common {
-            *value = "…".chars().chain(value.chars().skip(common - CONTEXT_CHARS)).collect();
-        }
-        *value = truncate_text(value);
-    }
-}
+/// Maximum number of artifacts per run whose curves and matrices are drawn.
+const MAX_PLOTS: usize = 8;
 
 /// Compares the jobs whose uids the page gives.
 pub(super) async fn of_jobs(
@@ -291,32 +38,44 @@ pub(super) async fn of_jobs(
             subject.require(&caller, "get").map_err(|_| {
                 ApiStatus::new(StatusReason::Forbidden, format!("You may not see the run {uid}."))
             })?;
-            runs.push(Facts::new(&subject).run);
+            runs.push(RunName::of(&subject));
         }
         Ok(json!(compare(state, &caller, &runs, Some(&store))?))
     });
     rendered.await.map_err(|error| driver_status(&error))?
 }
 
-/// Stands for a value that may be secret. Its tag differs if the value does, and has a random key,
-/// so that a shared comparison does not help to guess the value.
-pub(crate) fn hidden(value: &str) -> String {
-    static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-    format!("(hidden:{:08x})", KEY.hash_one(value) >> 32)
-}
-
-pub(crate) fn internal(error: impl ToString) -> ApiStatus {
-    ApiStatus::new(StatusReason::InternalError, error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_late_difference_in_long_values_stays_visible() {
-        let mut values = ["a", "b"].map(|end| Some("é".repeat(3000) + end));
-        shorten(&mut values);
-        assert_eq!(values, ["a", "b"].map(|end| Some(format!("…{}{end}", "é".repeat(80)))));
+/// Compares a run with those that its page names. Returns `None` if it names none.
+pub(super) fn side_by_side(view: View<'_>, subject: &Subject) -> Result<Option<Value>> {
+    let ids = view.list("with").take(MAX_COMPARED_RUNS - 1);
+    let others = ids.map(|id| view.by_id("PipelineRun", "run", id)).collect::<Result<Vec<_>>>()?;
+    if others.is_empty() {
+        return Ok(None);
     }
+
+    let mut names = Vec::new();
+    let mut rows = Vec::new();
+    let mut drawn = Vec::new();
+    for run in [subject].into_iter().chain(&others) {
+        names.push(RunName::of(run));
+        rows.push(run::row(view, &run.key(), run.object(view.state)?));
+        drawn.push(plots(&progress_of(view.state, run)?));
+    }
+    let mut comparison = json!(compare(view.state, view.caller, &names, None)?);
+    comparison["runs"] = json!(rows);
+    comparison["plots"] = json!(drawn);
+    Ok(Some(comparison))
+}
+
+/// Returns the metadata of a run's artifacts that have a curve or a matrix.
+fn plots(run: &RunProgress) -> Map<String, Value> {
+    let steps = run.progress.tasks.iter().filter(|task| task.step.is_some());
+    let artifacts = steps.flat_map(|task| {
+        task.outputs.artifacts.iter().filter_map(move |(name, artifacts)| {
+            let metadata = &artifacts.first()?.metadata;
+            let is_plotted = PLOTTED_METADATA.iter().any(|key| metadata.contains_key(*key));
+            is_plotted.then(|| (format!("{}: {name}", task_label(task)), json!(metadata)))
+        })
+    });
+    artifacts.take(MAX_PLOTS).collect()
 }

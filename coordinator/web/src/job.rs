@@ -8,11 +8,10 @@ use muster_state::{Job, Owned};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::comparison::internal;
-use super::subject::{Result, Subject, is_allowed};
+use super::subject::{Result, Subject, internal, is_allowed};
 use super::utilization::{MAX_CHARTED_RANKS, Meter};
 use super::view::{PAGE_ROWS, View, truncate_text};
-use super::{jobs, progress, runs, tensorboards, training};
+use super::{jobs, progress, tensorboards, training};
 
 /// Ranks beyond this number are shown only if they have failed.
 const MAX_SHOWN_RANKS: u32 = 4096;
@@ -54,7 +53,8 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         })
     });
 
-    let record = runs::describe(view.state, view.caller, job, view.folders).map_err(internal)?;
+    let record =
+        muster_runs::describe(view.state, view.caller, job, view.folders).map_err(internal)?;
     let progress = view.state.status(job.id).and_then(|status| status.progress.as_ref());
     let sees_logs = subject.require_logs(view.caller).is_ok();
     Ok(json!({
@@ -76,7 +76,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "comparable": training::comparable(view, job),
         "utilization": if may_list("Pod") { utilization(view, job) } else { None },
         "seesOutputs": view.state.has_files_on_nodes(job)
-            && super::outputs::require_access(view.caller, job).is_ok(),
+            && muster_runs::access::require_access(view.caller, job).is_ok(),
         "seesLogs": sees_logs,
         "findings": sees_logs.then(|| progress::findings(view, job)),
         "positions": sees_logs.then(|| progress::ranks(view, job)),

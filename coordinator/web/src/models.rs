@@ -14,7 +14,7 @@ use muster_state::Object;
 use serde_json::{Value, json};
 
 use super::files;
-use super::results::{Column, Entry, Order, Record, Table, Values, parameters_of_command};
+use super::results::{Column, Entry, Order, Record, Table, Values};
 use super::subject::{Result, Subject, is_allowed, not_found};
 use super::view::{View, status_of, truncate_text};
 
@@ -122,7 +122,7 @@ fn record(spec: &ModelSpec, version: &ModelVersion) -> Record {
     let origin = &version.origin;
     let command = origin.inputs.get("command").into_iter();
     let command: Vec<&str> = command.flat_map(|line| line.split_whitespace()).collect();
-    let options = parameters_of_command(&command);
+    let options = muster_runs::parameters::of_command(&command);
     let of_job = options.iter().map(|(name, value)| (*name, value.as_str()));
     let of_step = origin
         .inputs

@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use http::HeaderValue;
-use muster_apimachinery::{ApiStatus, Query, StatusReason};
+use muster_apimachinery::Query;
 use muster_apiserver::response::{HttpResponse, driver_status};
-use muster_apiserver::{Caller, RestContext, require_own_account};
+use muster_apiserver::{Caller, RestContext};
 use muster_folders::outputs::{self, JobNodes, Listing, Rivals, Row};
-use muster_model::AccessRole;
 use muster_model::observation::OtherRuns;
-use muster_state::Job;
+use muster_runs::access::require_access;
 use serde_json::json;
 use tokio::sync::Semaphore;
 
@@ -22,13 +21,6 @@ const MAX_FILES_SHOWN: usize = 100;
 const WARNING_HEADER: &str = "muster-warning";
 /// Limits the listings that are in memory at the same time.
 pub(super) static LISTINGS: Semaphore = Semaphore::const_new(2);
-
-/// Applies the rule of `muster cp`.
-pub(super) fn require_access(caller: &Caller, job: &Job) -> Result<()> {
-    let role = caller.require(AccessRole::Editor, Some(&job.key.namespace), "read files of jobs");
-    role.and_then(|()| require_own_account(caller, job))
-        .map_err(|status| ApiStatus::new(StatusReason::Forbidden, status.message()))
-}
 
 async fn find_nodes(context: &RestContext, caller: &Caller, query: &Query) -> Result<JobNodes> {
     let subject = Subject::from_query(query)?;

@@ -352,7 +352,7 @@ pub(super) fn schedule_page(view: View<'_>, subject: &Subject) -> Result {
         "schedule": schedule_row(view, &subject.key(), object),
         "uploaded": uploaded,
         "nextTimes": next_times,
-        "parameters": run::used_parameters(&spec),
+        "parameters": muster_runs::pipeline_values::used_parameters(&spec),
         "graph": Pipeline::read(&spec.pipeline_spec).ok().as_ref().map(graph::steps),
         "runs": results::runs(view, &runs),
         "overlay": results::overlay(view),

@@ -7,13 +7,11 @@ mod column;
 mod filter;
 mod lists;
 mod names;
-mod parameters;
 mod record;
 mod table;
 
 pub(crate) use cache::RecordCache;
 pub(crate) use column::Column;
 pub(crate) use lists::{is_incomplete, jobs, overlay, runs};
-pub use parameters::of_command as parameters_of_command;
 pub(crate) use record::{Record, Values};
 pub(crate) use table::{Entry, Order, Table};

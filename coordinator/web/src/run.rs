@@ -6,15 +6,16 @@ use muster_apiserver::Reader;
 use muster_controllers::{RunProgress, run_progress};
 use muster_kinds::pipelines::{RunSpec, RunState, RunStatus, VersionReference};
 use muster_kinds::timestamp;
-use muster_model::secrets::value_without_secrets;
 use muster_model::{ObjectKey, Uid};
 use muster_pipelines::{Artifact, Pipeline, TaskProgress, TaskState};
+use muster_runs::pipeline_values::{
+    PLOTTED_METADATA, display_named_value, display_values, parameters_of, task_label,
+};
 use muster_state::{Job, Object, Owned};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::comparison::hidden;
-use super::comparison::pipeline::{PLOTTED_METADATA, side_by_side};
+use super::comparison::side_by_side;
 use super::lineage::type_name;
 use super::results;
 use super::subject::{Result, Subject};
@@ -206,18 +207,6 @@ pub(super) fn uploaded_pipeline(view: View<'_>, spec: &RunSpec) -> Option<Value>
     Some(pipeline)
 }
 
-/// Returns the parameters of a run, including those that have their default values.
-pub(super) fn used_parameters(spec: &RunSpec) -> Map<String, Value> {
-    match Pipeline::read(&spec.pipeline_spec) {
-        Ok(pipeline) => parameters_of(&pipeline, &spec.parameters),
-        Err(_) => display_values(&spec.parameters),
-    }
-}
-
-fn parameters_of(pipeline: &Pipeline, given: &Map<String, Value>) -> Map<String, Value> {
-    pipeline.parameters(given).map_or_else(|_| display_values(given), |all| display_values(&all))
-}
-
 /// Removes iteration indexes from a task path: `loop.3/train` becomes `loop/train`.
 fn without_iterations(path: &str) -> String {
     let mut parts: Vec<&str> = path.split('/').collect();
@@ -229,15 +218,6 @@ fn without_iterations(path: &str) -> String {
         }
     }
     parts.join("/")
-}
-
-/// Returns the name that the graph shows for a task, with its iterations if it is in a loop.
-pub(super) fn task_label(task: &TaskProgress) -> String {
-    let groups = task.path.split('/').rev().skip(1);
-    let indexes = groups.filter_map(|group| group.rsplit_once('.')?.1.parse::<u32>().ok());
-    let iterations: String =
-        indexes.fold(String::new(), |inner, index| format!("[{index}]{inner}"));
-    truncate_text(&task.name) + &iterations
 }
 
 fn job_of<'v>(view: View<'v>, task: &TaskProgress) -> Option<&'v Job> {
@@ -365,18 +345,6 @@ impl Output<'_> {
 
 pub(super) fn display_value(value: &Value) -> Value {
     value.as_str().map_or_else(|| truncate_text(&value.to_string()), truncate_text).into()
-}
-
-fn display_named_value(name: &str, value: &Value) -> Value {
-    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    truncate_text(&value_without_secrets(name, &text, hidden)).into()
-}
-
-fn display_values<'d>(
-    values: impl IntoIterator<Item = (&'d String, &'d Value)>,
-) -> Map<String, Value> {
-    let values = values.into_iter().take(PAGE_ROWS);
-    values.map(|(name, value)| (truncate_text(name), display_named_value(name, value))).collect()
 }
 
 /// Shortens a step's error to its first and last lines: how it ended, and its last output. The rest

@@ -10,6 +10,7 @@ use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::{
     EventId, MetaField, Namespace, ObjectKey, ObjectMeta, Resources, RoleSpec, Severity, Uid,
 };
+pub(super) use muster_runs::text::truncate_text;
 use muster_sessions::traffic::Traffic;
 use muster_state::{Object, Owned, State};
 use parking_lot::Mutex;
@@ -25,8 +26,6 @@ pub(super) const PAGE_ROWS: usize = 50;
 /// A stream ends after this time. The page then reconnects, and its session and credentials are
 /// checked again.
 pub(super) const MAX_STREAM_DURATION: Duration = Duration::from_secs(300);
-/// Longer messages and values are truncated.
-const MAX_TEXT_CHARS: usize = 1000;
 
 #[derive(Clone, Copy)]
 pub(super) struct View<'v> {
@@ -199,11 +198,4 @@ pub(super) fn gpus(resources: &Resources) -> u64 {
 /// Like [`gpus`], in thousandths, for one replica and including its share of a GPU.
 pub(super) fn milli_gpus(role: &RoleSpec) -> f64 {
     gpus(&role.pod.request()) as f64 * 1000.0 + f64::from(role.gpu_share())
-}
-
-pub(super) fn truncate_text(text: &str) -> String {
-    match text.char_indices().nth(MAX_TEXT_CHARS) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
-    }
 }

@@ -11,7 +11,7 @@ use muster_kinds::{CommonStatus, ResourceStatus};
 use muster_launch::shell::shell_line;
 use muster_model::run_record::{Code, RunRecord};
 use muster_model::{MetaField, ObjectMeta};
-use muster_web::runs::Description;
+use muster_runs::Description;
 use serde_json::{Value, json};
 
 use super::experiment::queued::QueuedTrials;

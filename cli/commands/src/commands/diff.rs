@@ -7,7 +7,7 @@ use clap::Args;
 use muster_client::{Client, Error as ClientError, api};
 use muster_model::ErrorCode;
 use muster_model::run_record::RunRecord;
-use muster_web::comparison::{Comparison, FileChange, Row};
+use muster_runs::comparison::{Comparison, FileChange, Row};
 use serde_json::json;
 
 use crate::args::{Format, Global, Output};

@@ -10,8 +10,8 @@ use muster_client::{Client, api};
 use muster_launch::shell::shell_line;
 use muster_model::curves::is_named_loss;
 use muster_model::run_summary::RunSummary;
-use muster_web::parameters_of_command;
-use muster_web::runs::setting_text;
+use muster_runs::parameters;
+use muster_runs::settings::setting_text;
 use serde_json::{Value, json};
 
 use super::{Filter, Listing, Run, fetch};
@@ -189,7 +189,7 @@ fn sort_key(run: &Run, name: &str) -> Option<(f64, String)> {
 
 fn options(run: &RunSummary) -> BTreeMap<&str, String> {
     let words: Vec<&str> = run.command.iter().map(String::as_str).collect();
-    parameters_of_command(&words).into_iter().collect()
+    parameters::of_command(&words).into_iter().collect()
 }
 
 /// Returns the name of a setting without its file.

@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use muster_blobs::Source;
-use muster_controllers::run_record::code_of;
 use muster_folders::{Arrivals, Digest, Store, fetch};
 use muster_model::JobId;
+use muster_runs::record::code_of;
 use muster_state::{State, Tables};
 use tokio::task::spawn_blocking;
 use tracing::debug;

@@ -4,14 +4,14 @@ use std::path::{Component, Path};
 
 use muster_apimachinery::ApiStatus;
 use muster_apiserver::{Caller, audit, require_own_account, status_of, with_code};
-use muster_controllers::run_record::{self, measured_role};
 use muster_folders::{EntryKind, List, Store};
 use muster_model::run_record::{Code as RunCode, LeftOut};
 use muster_model::{AccessRole, ErrorCode, Uid};
 use muster_proto::v1 as wire;
+use muster_runs::access::readable_code;
+use muster_runs::comparison::{self, RunName};
+use muster_runs::record::{self, measured_role};
 use muster_state::{Body, RecordCode};
-use muster_web::comparison::{self, RunName, readable_code};
-use muster_web::runs;
 use tonic::{Code, Status};
 
 use super::api::ApiContext;
@@ -111,7 +111,7 @@ pub(super) async fn get(
     let (id, _) = context.find(&run.kind, &run.namespace, &run.name).await?;
     let reply = context.render(move |state| {
         let job = state.job(id).ok_or_else(deleted)?;
-        let mut record = run_record::of_job(state, job).map_err(internal)?;
+        let mut record = record::of_job(state, job).map_err(internal)?;
         record.code = readable_code(state, &caller, job);
         if record.code == RunCode::Forbidden {
             require_own_account(&caller, job)?;
@@ -140,7 +140,7 @@ pub(super) async fn list(
         let mut jobs = selection::runs(state, &namespace, &request.name, request.max_ended);
         jobs.ids.reverse();
         let store = request.with_settings.then_some(&store);
-        let runs = runs::list(state, &caller, &jobs.ids, store)?;
+        let runs = muster_runs::list(state, &caller, &jobs.ids, store)?;
         // Even an empty list says how many runs it lacks.
         let parts = runs.chunks(RUNS_PER_PART).chain(runs.is_empty().then_some(&[][..]));
         let reply = |json| wire::ListRunsReply { json, omitted: jobs.omitted };
@@ -160,7 +160,7 @@ pub(super) async fn describe(
     let (id, _) = context.find(&run.kind, &run.namespace, &run.name).await?;
     let reply = context.render(move |state| {
         let job = state.job(id).ok_or_else(deleted)?;
-        let description = runs::describe(state, &caller, job, &store).map_err(internal)?;
+        let description = muster_runs::describe(state, &caller, job, &store).map_err(internal)?;
         Ok(wire::DescribeRunReply { json: serde_json::to_vec(&description).map_err(internal)? })
     });
     reply.await?

@@ -8,13 +8,14 @@ use muster_controllers::{run_progress, run_spec};
 use muster_kinds::pipelines::RunStatus;
 use muster_model::secrets::{asterisks, value_without_secrets};
 use muster_model::{JobId, ObjectKey, Timestamp, Uid, names_a_secret};
+use muster_runs::parameters;
+use muster_runs::pipeline_values::{task_label, used_parameters};
 use muster_state::{Index, Job, Object, Owned, State};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::parameters;
 use super::record::{MetricSummary, Record, Values};
 use crate::view::{View, status_of};
-use crate::{experiment, jobs, run, runs};
+use crate::{experiment, jobs};
 
 /// How many archived jobs and unknown objects one rendering reads. The next one continues, so that
 /// a long history neither delays the first rows nor blocks other pages.
@@ -120,7 +121,7 @@ fn job_record(state: &State, id: JobId) -> Option<Record> {
     let status = state.status(id)?;
     let gang = state.gang(id)?;
     let has_started = gang.opened.is_some() || status.completed.is_some();
-    let started = status.started.map(|active| runs::start_time(job, gang, active));
+    let started = status.started.map(|active| muster_runs::start_time(job, gang, active));
     Some(Record {
         id: job.uid.to_string(),
         source: Some(Owned::Job(id)),
@@ -199,7 +200,7 @@ fn object_record(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Rec
 /// Returns `None` for a run that is unreadable, which its row says.
 fn run_values(state: &State, key: &ObjectKey, object: &Object) -> Option<Values> {
     let status: RunStatus = status_of(key, object).ok()?;
-    let used = run::used_parameters(&run_spec(state, &object.uid.0).ok()??);
+    let used = used_parameters(&run_spec(state, &object.uid.0).ok()??);
     let parameters = used.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
     let metrics = status.metrics.iter();
     let metrics = metrics.filter_map(|(name, value)| Some((name.as_str(), value.as_f64()?.into())));
@@ -215,7 +216,7 @@ fn run_values(state: &State, key: &ObjectKey, object: &Object) -> Option<Values>
     let state = &state.clone();
     for task in &run_progress(state, key).ok()??.progress.tasks {
         let Some(step) = &task.step else { continue };
-        let label = run::task_label(task);
+        let label = task_label(task);
         for (name, value) in task.inputs["parameters"].as_object().into_iter().flatten() {
             let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             if !used.contains_key(name) && !names_a_secret(name) {

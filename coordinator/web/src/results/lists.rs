@@ -7,13 +7,13 @@ use muster_apiserver::Reader;
 use muster_driver::Clock;
 use muster_kinds::pipelines::RUNS;
 use muster_model::{JobId, JobKey, ObjectKey, Uid};
+use muster_runs::settings::{self, Settings, Source};
 use muster_state::{Job, Object, Owned};
 use serde_json::{Value, json};
 
 use super::cache::RecordReader;
 use super::record::Record;
 use super::table::{Entry, Order, Table};
-use crate::runs::settings::{self, Settings, Source};
 use crate::subject::{Subject, is_allowed};
 use crate::training::{MAX_OVERLAID, job_curves};
 use crate::view::View;

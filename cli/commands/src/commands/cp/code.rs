@@ -8,7 +8,7 @@ use muster_folders::outputs::StagingDirectory;
 use muster_folders::{EntryKind, List, may_be_redacted};
 use muster_model::run_record::RunRecord;
 use muster_model::{ErrorCode, RunNumber};
-use muster_web::runs::CODE_SCHEME;
+use muster_runs::CODE_SCHEME;
 
 use super::progress::Counter;
 use super::{Copied, archives};

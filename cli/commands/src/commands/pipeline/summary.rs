@@ -9,7 +9,7 @@ use muster_kinds::pipelines::{RunSpec, RunStatus};
 use muster_kinds::{ResourceStatus, timestamp};
 use muster_model::ObjectMeta;
 use muster_pipelines::Pipeline;
-use muster_web::comparison::{Comparison, Section};
+use muster_runs::comparison::{Comparison, Section};
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
 

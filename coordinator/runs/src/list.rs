@@ -1,9 +1,6 @@
 //! The runs of jobs, as `muster get runs`, `muster describe`, the page and the Python client show
 //! them.
 
-mod description;
-pub(crate) mod settings;
-
 use muster_apiserver::Caller;
 use muster_folders::Store;
 use muster_model::annotations::JobOptions;
@@ -15,12 +12,7 @@ use muster_model::{ConditionType, JobId, JobPhase, ObjectMeta, Timestamp};
 use muster_state::{Gang, Job, State};
 use serde_json::Value;
 
-pub use self::description::{Description, describe};
-use self::settings::Source;
-pub use self::settings::setting_text;
-
-/// Begins the address of a run's recorded code: `code://RUN[/PATH]`. It can only be copied.
-pub const CODE_SCHEME: &str = "code://";
+use crate::settings::{self, Source};
 
 /// Returns the runs of these jobs. With a `store`, they have their settings, and this blocks.
 ///
@@ -90,7 +82,7 @@ fn typed_command(job: &Job, manifest: &Value) -> Vec<String> {
 
 /// Returns when a job's program first started, unless the job was resumed since. As in Kubernetes,
 /// the time in its status is when it became `active`, and began to wait in the queue.
-pub(crate) fn start_time(job: &Job, gang: &Gang, active: Timestamp) -> Timestamp {
+pub fn start_time(job: &Job, gang: &Gang, active: Timestamp) -> Timestamp {
     let first = match job.finished_steps.first() {
         Some(step) => step.opened,
         None => gang.earlier_starts.map(|earlier| earlier.first).or(gang.opened),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_apiserver::Caller;
-use muster_controllers::{RunProgress, run_progress};
+use muster_apiserver::subject::{Result, Subject, internal};
 use muster_folders::Digest;
 use muster_model::Uid;
 use muster_model::run_record::Code;
@@ -11,53 +11,22 @@ use muster_model::secrets::value_without_secrets;
 use muster_pipelines::{PipelineSpec, TaskProgress, TaskState};
 use muster_state::State;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
-use super::{Facts, MAX_COMPARED_RUNS, Section, compare, hidden, internal, readable_code};
-use crate::run::{self, task_label};
-use crate::subject::{Result, Subject};
-use crate::view::View;
+use super::{Facts, Section};
+use crate::access::readable_code;
+use crate::pipeline_values::{PLOTTED_METADATA, progress_of, task_label, used_parameters};
+use crate::text::hidden;
 
 /// Further steps of a run are left out once it has this many values.
 const MAX_COMPARED_VALUES: usize = 2000;
 /// How much of the digest of a step's program is shown.
 const SHOWN_DIGITS: usize = 12;
-/// Maximum number of artifacts per run whose curves and matrices are drawn.
-const MAX_PLOTS: usize = 8;
-/// The metadata of `ClassificationMetrics` that is drawn instead of listed.
-pub(crate) const PLOTTED_METADATA: [&str; 3] =
-    ["confusionMatrix", "confidenceMetrics", "evaluationSlices"];
-
-/// Compares a run with those that its page names. Returns `None` if it names none.
-pub(crate) fn side_by_side(view: View<'_>, subject: &Subject) -> Result<Option<Value>> {
-    let ids = view.list("with").take(MAX_COMPARED_RUNS - 1);
-    let others = ids.map(|id| view.by_id("PipelineRun", "run", id)).collect::<Result<Vec<_>>>()?;
-    if others.is_empty() {
-        return Ok(None);
-    }
-
-    let mut names = Vec::new();
-    let mut rows = Vec::new();
-    let mut drawn = Vec::new();
-    for run in [subject].into_iter().chain(&others) {
-        names.push(Facts::new(run).run);
-        rows.push(run::row(view, &run.key(), run.object(view.state)?));
-        drawn.push(plots(&progress(view.state, run)?));
-    }
-    let mut comparison = json!(compare(view.state, view.caller, &names, None)?);
-    comparison["runs"] = json!(rows);
-    comparison["plots"] = json!(drawn);
-    Ok(Some(comparison))
-}
-
-fn progress(state: &State, subject: &Subject) -> Result<RunProgress> {
-    run_progress(state, &subject.key())?.ok_or_else(|| subject.missing())
-}
 
 pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result<Facts> {
-    let run = progress(state, subject)?;
+    let run = progress_of(state, subject)?;
     let mut facts = Facts::new(subject);
-    for (name, value) in run::used_parameters(&run.spec) {
+    for (name, value) in used_parameters(&run.spec) {
         facts.add(Section::Parameters, format!("parameter {name}"), text(&value));
     }
 
@@ -127,17 +96,4 @@ fn add_task(facts: &mut Facts, task: &TaskProgress, label: &str) {
 
 fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
-}
-
-/// Returns the metadata of a run's artifacts that have a curve or a matrix.
-fn plots(run: &RunProgress) -> Map<String, Value> {
-    let steps = run.progress.tasks.iter().filter(|task| task.step.is_some());
-    let artifacts = steps.flat_map(|task| {
-        task.outputs.artifacts.iter().filter_map(move |(name, artifacts)| {
-            let metadata = &artifacts.first()?.metadata;
-            let is_plotted = PLOTTED_METADATA.iter().any(|key| metadata.contains_key(*key));
-            is_plotted.then(|| (format!("{}: {name}", task_label(task)), json!(metadata)))
-        })
-    });
-    artifacts.take(MAX_PLOTS).collect()
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use muster_apiserver::Caller;
-use muster_controllers::run_record;
 use muster_folders::Store;
 use muster_model::observation::{Observation, Output};
 use muster_model::run_record::{Code, Python};
@@ -12,11 +11,10 @@ use muster_model::without_query;
 use muster_state::{Job, State};
 use serde::{Deserialize, Serialize};
 
-use super::settings::{self, Source};
-use super::{CODE_SCHEME, setting_text, summary};
-use crate::comparison::readable_code;
-use crate::outputs::require_access;
-use crate::results::parameters_of_command;
+use crate::access::{readable_code, require_access};
+use crate::list::summary;
+use crate::settings::{self, Source, setting_text};
+use crate::{CODE_SCHEME, parameters, record};
 
 /// How many lines a field has, apart from the one that counts the others.
 const MAX_LINES: usize = 12;
@@ -60,7 +58,7 @@ pub fn describe(
     };
 
     let is_missing = sources[0].code.is_some_and(|code| !store.part_path(code).exists());
-    let record = run_record::of_job(state, job)?;
+    let record = record::of_job(state, job)?;
     let mut data = record.mounts;
     for (path, address) in &mut data {
         let is_reused = record.versions.get(path).is_some_and(|it| it.is_number_reused);
@@ -116,7 +114,7 @@ impl Description {
             lines.push(format!("{name} = {value}"));
         }
         let words: Vec<&str> = self.run.command.iter().map(String::as_str).collect();
-        let options = parameters_of_command(&words).into_iter();
+        let options = parameters::of_command(&words).into_iter();
         lines.extend(options.map(|(name, value)| format!("{name} = {value}")));
         lines
     }

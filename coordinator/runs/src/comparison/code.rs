@@ -4,19 +4,16 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use muster_apiserver::Caller;
-use muster_controllers::run_record::code_of;
+use muster_apiserver::subject::{Result, internal};
 use muster_folders::outputs::START_LINK;
 use muster_folders::{EntryKind, List, Store, file_without_secrets, has_secret_name};
 use muster_model::run_record::Code;
 use muster_outputs::Class;
-use muster_state::{Job, State};
 use serde::{Deserialize, Serialize};
 use similar::TextDiff;
 
-use super::{Facts, hidden, internal};
-use crate::outputs::require_access;
-use crate::subject::Result;
+use super::Facts;
+use crate::text::hidden;
 
 const MAX_FILES: usize = 1000;
 const MAX_FILE_BYTES: u64 = 1_000_000;
@@ -49,15 +46,6 @@ pub struct FileChange {
     /// Whether only the right to run it differs.
     #[serde(default)]
     pub only_mode: bool,
-}
-
-/// Returns the code of a job, if the caller may copy its files. It may have expired.
-pub fn readable_code(state: &State, caller: &Caller, job: &Job) -> Code {
-    match code_of(state, job) {
-        None => Code::NotRecorded,
-        Some(_) if require_access(caller, job).is_err() => Code::Forbidden,
-        Some(digest) => Code::Stored(digest.to_owned()),
-    }
 }
 
 /// Compares the code of the first run with that of each other one.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use muster_controllers::model_versions::Model;
 use muster_kinds::models::Catalog;
 use muster_model::annotations::RESUME;
 use muster_model::run_record::{Code, MountedVersion, RunRecord, SoftwareSource, is_own_secret};
@@ -12,8 +13,6 @@ use muster_model::{
 };
 use muster_state::{Job, State};
 use serde_json::Value;
-
-use crate::model_versions::Model;
 
 /// Paths below these are no inputs of a program.
 const SYSTEM_FOLDERS: [&str; 5] = ["/bin", "/dev", "/proc", "/sys", "/usr"];

@@ -1,28 +1,30 @@
-//! The job or object that a call is about.
+//! The job or object that a page or a comparison is about.
 
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
-use muster_apiserver::{AccessRequest, Caller, object_key, require};
 use muster_kinds::Resource;
 use muster_model::{JobKey, JobKind, JobName, Namespace, ObjectKey};
 use muster_state::{Job, Object, State};
 use serde_json::{Value, json};
 
-/// What a handler returns.
-pub(super) type Result<T = serde_json::Value> = std::result::Result<T, ApiStatus>;
+use crate::{AccessRequest, Caller, object_key, require};
 
-pub(super) struct Subject {
-    pub(super) resource: Resource,
-    pub(super) namespace: Namespace,
-    pub(super) name: String,
+/// What a handler returns.
+pub type Result<T = serde_json::Value> = std::result::Result<T, ApiStatus>;
+
+/// A job or an object, as the caller has named it. It may not exist.
+pub struct Subject {
+    pub resource: Resource,
+    pub namespace: Namespace,
+    pub name: String,
 }
 
-pub(super) fn resource(kind: &str) -> Option<Resource> {
+pub fn resource(kind: &str) -> Option<Resource> {
     Resource::all().find(|resource| resource.info().kind == kind)
 }
 
 /// Returns whether a resource has a page. Calls are limited to these, so that no page can read
 /// Secrets or change roles.
-pub(super) fn has_page(resource: Resource) -> bool {
+pub fn has_page(resource: Resource) -> bool {
     const KINDS: [&str; 8] = [
         "Experiment",
         "Trial",
@@ -38,28 +40,27 @@ pub(super) fn has_page(resource: Resource) -> bool {
 
 /// Returns whether the caller may use `verb` on all objects of a kind in a namespace, or
 /// cluster-wide if `namespace` is `None`.
-pub(super) fn is_allowed(
-    caller: &Caller,
-    verb: &str,
-    kind: &str,
-    namespace: Option<&Namespace>,
-) -> bool {
+pub fn is_allowed(caller: &Caller, verb: &str, kind: &str, namespace: Option<&Namespace>) -> bool {
     resource(kind).is_some_and(|resource| {
         AccessRequest { resource, name: "", subresource: "", verb, namespace }.is_allowed(caller)
     })
 }
 
-pub(super) fn not_found(message: impl Into<String>) -> ApiStatus {
+pub fn not_found(message: impl Into<String>) -> ApiStatus {
     ApiStatus::new(StatusReason::NotFound, message)
 }
 
+pub fn internal(error: impl ToString) -> ApiStatus {
+    ApiStatus::new(StatusReason::InternalError, error.to_string())
+}
+
 impl Subject {
-    pub(super) fn from_query(query: &Query) -> Result<Self> {
+    pub fn from_query(query: &Query) -> Result<Self> {
         let text = |name| query.get(name).unwrap_or_default();
         Self::new(text("kind"), text("namespace"), text("name"))
     }
 
-    pub(super) fn new(kind: &str, namespace: &str, name: &str) -> Result<Self> {
+    pub fn new(kind: &str, namespace: &str, name: &str) -> Result<Self> {
         let resource = resource(kind).filter(|resource| has_page(*resource));
         Ok(Self {
             resource: resource
@@ -72,7 +73,7 @@ impl Subject {
 
     /// Returns the object of a kind that the query names, if the caller may read it. This is for
     /// the kinds that [`Self::new`] refuses so that no action can change them.
-    pub(super) fn for_reading(kind: &str, caller: &Caller, query: &Query) -> Result<Self> {
+    pub fn for_reading(kind: &str, caller: &Caller, query: &Query) -> Result<Self> {
         let namespace = query.get("namespace").unwrap_or_default();
         let subject = Self {
             resource: resource(kind).ok_or_else(ApiStatus::no_such_resource)?,
@@ -85,15 +86,15 @@ impl Subject {
     }
 
     /// Returns `None` if the object's kind has no page.
-    pub(super) fn of_object(key: &ObjectKey) -> Option<Self> {
+    pub fn of_object(key: &ObjectKey) -> Option<Self> {
         Self::new(Resource::stored_as(&key.resource)?.info().kind, &key.namespace, &key.name).ok()
     }
 
-    pub(super) fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> &'static str {
         self.resource.info().kind
     }
 
-    pub(super) fn require(&self, caller: &Caller, verb: &str) -> Result<()> {
+    pub fn require(&self, caller: &Caller, verb: &str) -> Result<()> {
         let namespace = Some(&self.namespace);
         require(
             caller,
@@ -107,7 +108,7 @@ impl Subject {
         )
     }
 
-    pub(super) fn require_logs(&self, caller: &Caller) -> Result<()> {
+    pub fn require_logs(&self, caller: &Caller) -> Result<()> {
         let resource = resource("Pod").ok_or_else(ApiStatus::no_such_resource)?;
         require(
             caller,
@@ -122,34 +123,34 @@ impl Subject {
     }
 
     /// Returns the write verbs that the caller may use on the subject.
-    pub(super) fn verbs(&self, caller: &Caller) -> Vec<&'static str> {
+    pub fn verbs(&self, caller: &Caller) -> Vec<&'static str> {
         ["create", "patch", "delete"]
             .into_iter()
             .filter(|verb| self.require(caller, verb).is_ok())
             .collect()
     }
 
-    pub(super) fn key(&self) -> ObjectKey {
+    pub fn key(&self) -> ObjectKey {
         object_key(self.resource, self.namespace.as_str(), &self.name)
     }
 
-    pub(super) fn job<'s>(&self, state: &'s State) -> Result<&'s Job> {
+    pub fn job<'s>(&self, state: &'s State) -> Result<&'s Job> {
         let name = JobName::for_lookup(&self.name).map_err(|_| self.missing())?;
         let key =
             JobKey { namespace: self.namespace.clone(), kind: JobKind(self.kind().into()), name };
         state.job_id(&key).and_then(|id| state.job(id)).ok_or_else(|| self.missing())
     }
 
-    pub(super) fn object<'s>(&self, state: &'s State) -> Result<&'s Object> {
+    pub fn object<'s>(&self, state: &'s State) -> Result<&'s Object> {
         state.tables().objects.get(&self.key()).ok_or_else(|| self.missing())
     }
 
     /// Returns the fields from which the page builds a link to the subject.
-    pub(super) fn reference(&self) -> Value {
+    pub fn reference(&self) -> Value {
         json!({"kind": self.kind(), "namespace": self.namespace, "name": self.name})
     }
 
-    pub(super) fn missing(&self) -> ApiStatus {
+    pub fn missing(&self) -> ApiStatus {
         let Self { name, namespace, .. } = self;
         not_found(format!("{} {name:?} was not found in namespace \"{namespace}\".", self.kind()))
     }

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
 use muster_apiserver::Caller;
-use muster_controllers::run_record::measured_role;
 use muster_folders::{
     Content, Digest, EntryKind, SettingsFormat as Format, Store, file_without_secrets,
     has_secret_name,
@@ -20,7 +19,8 @@ use muster_state::{Job, Owned, State};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::comparison::readable_code;
+use crate::access::readable_code;
+use crate::record::measured_role;
 
 /// A larger file holds data, such as a vocabulary.
 const MAX_FILE_BYTES: u64 = 64 << 10;
@@ -50,28 +50,28 @@ static FILES: LazyLock<Cache<Digest, PathBuf, Content>> = LazyLock::new(Cache::n
 static VALUES: LazyLock<Cache<(Format, Content), String, Value>> = LazyLock::new(Cache::new);
 
 /// Where the settings of a run are.
-pub(crate) struct Source {
+pub struct Source {
     /// The namespace and the directory of the submission.
-    pub(crate) project: (Namespace, Option<String>),
+    pub project: (Namespace, Option<String>),
     /// `None` unless the caller may read it.
-    pub(crate) code: Option<Digest>,
+    pub code: Option<Digest>,
     /// Where the run was in its code. Files are named from there, whatever else was recorded.
-    pub(crate) place: LeftOut,
+    pub place: LeftOut,
     /// The files of which the run may have read another version.
-    pub(crate) uncertain: BTreeSet<String>,
+    pub uncertain: BTreeSet<String>,
     /// The files that the run has opened. If that is unknown, it is empty, and all files count.
-    pub(crate) read: BTreeSet<String>,
+    pub read: BTreeSet<String>,
 }
 
 /// The settings of one run, by `PATH:KEY`.
 #[derive(Debug, Default)]
-pub(crate) struct Settings {
-    pub(crate) values: Values,
-    pub(crate) uncertain: BTreeSet<String>,
+pub struct Settings {
+    pub values: Values,
+    pub uncertain: BTreeSet<String>,
 }
 
 impl Source {
-    pub(crate) fn of(state: &State, caller: &Caller, job: &Job) -> Self {
+    pub fn of(state: &State, caller: &Caller, job: &Job) -> Self {
         let code = match readable_code(state, caller, job) {
             Code::Stored(digest) => digest.parse().ok(),
             _ => None,
@@ -115,7 +115,7 @@ fn original_of<'s>(state: &'s State, job: &Job) -> Option<&'s Job> {
 
 impl Settings {
     /// Returns the names and the values as text, with `?` after an uncertain value.
-    pub(crate) fn texts(&self) -> impl Iterator<Item = (&str, String)> {
+    pub fn texts(&self) -> impl Iterator<Item = (&str, String)> {
         let text = |name, value| setting_text(value, self.uncertain.contains(name));
         self.values.iter().map(move |(name, value)| (name.as_str(), text(name, value)))
     }
@@ -128,13 +128,13 @@ pub fn setting_text(value: &Value, is_uncertain: bool) -> String {
 }
 
 /// Returns the newest jobs that are no trials or steps.
-pub(crate) fn recent_jobs(state: &State) -> impl Iterator<Item = (&JobId, &Job)> {
+pub fn recent_jobs(state: &State) -> impl Iterator<Item = (&JobId, &Job)> {
     let jobs = state.tables().jobs.iter().rev();
     jobs.filter(|(id, _)| state.owners_of(&Owned::Job(**id)).is_empty()).take(MAX_RECENT_JOBS)
 }
 
 /// Like [`differing`], but compares each run only with those of its project.
-pub(crate) fn by_project(store: &Store, sources: &[Source]) -> Vec<Settings> {
+pub fn by_project(store: &Store, sources: &[Source]) -> Vec<Settings> {
     let mut projects: BTreeMap<_, Vec<usize>> = BTreeMap::new();
     for (index, source) in sources.iter().enumerate() {
         projects.entry(&source.project).or_default().push(index);
@@ -154,7 +154,7 @@ type Versions<'f> = HashMap<(PathBuf, &'f Content), Vec<usize>>;
 
 /// Returns each run's values of the keys that differ among the runs that have their file. A run
 /// whose code has expired has none. Blocks.
-pub(crate) fn differing(store: &Store, sources: &[&Source]) -> Vec<Settings> {
+pub fn differing(store: &Store, sources: &[&Source]) -> Vec<Settings> {
     let files: Vec<_> = sources.iter().map(|source| files_of(store, source.code?)).collect();
     let mut all: Vec<Settings> = sources.iter().map(|_| Settings::default()).collect();
     for (label, versions) in group(sources, &files).into_iter().filter(|(_, it)| it.len() > 1) {

@@ -1,7 +1,7 @@
 //! The values by which jobs are compared.
 
 use muster_apiserver::Caller;
-use muster_controllers::run_record::{self, measured_role};
+use muster_apiserver::subject::{Result, Subject, internal};
 use muster_model::annotations::OBSERVE;
 use muster_model::run_record::{RunRecord, Software, SoftwareSource, THREADS_VARIABLE};
 use muster_model::secrets::{variable_without_secrets, without_secrets};
@@ -11,11 +11,13 @@ use muster_model::{
 };
 use muster_state::State;
 
-use super::{Facts, Section, hidden, internal, readable_code};
-use crate::results::parameters_of_command;
-use crate::runs::settings::Source;
-use crate::runs::summary;
-use crate::subject::{Result, Subject};
+use super::{Facts, Section};
+use crate::access::readable_code;
+use crate::list::summary;
+use crate::parameters;
+use crate::record::{self, measured_role};
+use crate::settings::Source;
+use crate::text::hidden;
 
 const MAX_PATHS_SHOWN: usize = 8;
 /// The name of the row, after those of the role and the container.
@@ -23,11 +25,11 @@ const IMAGE_ROW: &str = "image";
 
 pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result<Facts> {
     let job = subject.job(state)?;
-    let record = run_record::of_job(state, job).map_err(internal)?;
+    let record = record::of_job(state, job).map_err(internal)?;
     let mut facts = Facts::new(subject);
     facts.run.name.clone_from(&record.name);
     facts.code = Some(readable_code(state, caller, job));
-    facts.is_code_uncertain = run_record::doubt_about_code(state, job).is_some();
+    facts.is_code_uncertain = record::doubt_about_code(state, job).is_some();
     facts.is_image_unused = record.has_one_environment
         && record.software.as_ref().is_some_and(|it| it.source != SoftwareSource::Image);
     facts.settings = Some(Source::of(state, caller, job));
@@ -97,7 +99,7 @@ fn add_container(facts: &mut Facts, container: &ContainerSpec, prefix: &str) {
     let line = words.iter().map(quote).collect::<Vec<_>>().join(" ");
     facts.add(Section::Command, format!("{prefix}command"), line);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    for (name, value) in parameters_of_command(&words) {
+    for (name, value) in parameters::of_command(&words) {
         facts.add(Section::Parameters, format!("{prefix}{name}"), value);
     }
     facts.add(Section::Environment, format!("{prefix}{IMAGE_ROW}"), &container.image);
