@@ -14,8 +14,9 @@ from ._connection import Connection, Error
 
 _MAX_FRAMES = 64
 _MAX_MESSAGE_CHARS = 300
+_FOLDER = os.path.dirname(os.path.dirname(__file__))
 # contextlib runs the end of a checkpoint's block.
-_INTERNAL_PREFIXES = (os.path.join(os.path.dirname(__file__), "_"), contextlib.__file__)
+_INTERNAL_PREFIXES = (f"{_FOLDER}/muster/_", f"{_FOLDER}/_muster_hooks/", contextlib.__file__)
 
 
 def serve_stacks(connection: Connection, rank: int, on_pause: Callable[[], None]) -> None:

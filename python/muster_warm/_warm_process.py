@@ -21,6 +21,7 @@ from _warm_messages import send, try_send
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 PR_SET_PDEATHSIG, PR_SET_NAME, PR_SET_CHILD_SUBREAPER = 1, 15, 36
+HOOKS = "_muster_hooks"
 CAPABILITY_VERSION = 0x20080522
 LIMITS = {getattr(resource, name) for name in dir(resource) if name.startswith("RLIMIT_")}
 
@@ -152,14 +153,9 @@ def layer_packages(request: Any) -> str | None:
     return site.getsitepackages()[0].replace(sys.prefix, layer)
 
 
-def observers(folder: str) -> dict[str, list[str]]:
-    """Returns the observers that Muster's `sitecustomize` would start, with their arguments."""
-    known = {"_muster_opened_files": [f"{folder}/opened"], "_muster_observer": []}
-    return {
-        name: arguments
-        for name, arguments in known.items()
-        if os.path.exists(f"{folder}/{name}") or os.path.exists(f"{folder}/{name}.py")
-    }
+def has_hooks(folder: str) -> bool:
+    """Whether this is the folder in which the shim has installed Muster's `sitecustomize`."""
+    return all(os.path.exists(f"{folder}/{name}") for name in (HOOKS, "sitecustomize.py"))
 
 
 def check_imports_are_current(request: Any, imported: set[str]) -> None:
@@ -174,7 +170,7 @@ def check_imports_are_current(request: Any, imported: set[str]) -> None:
     for folder in filter(os.path.isdir, folders):
         for name in os.listdir(folder):
             module, path = name.partition(".")[0], os.path.join(folder, name)
-            if module == "sitecustomize" and observers(folder):
+            if module == "sitecustomize" and has_hooks(folder):
                 continue
             is_imported = module in imported or module == "sitecustomize"
             if is_imported and (
@@ -195,10 +191,8 @@ def reset_interpreter(request: Any, imported: set[str]) -> None:
         site.PREFIXES[:] = [layer]
     sys.path[:0] = search_path(request)
     sys.executable = request["python"]
-    for folder in search_path(request):
-        for name, arguments in observers(folder).items():
-            __import__(name).start(*arguments)
-            del sys.modules[name]
+    for folder in filter(has_hooks, search_path(request)):
+        __import__(HOOKS).start_observers(folder)
     modules: dict[str, Any] = sys.modules
     if "multiprocessing.process" in modules:
         modules["multiprocessing.process"].ORIGINAL_DIR = os.getcwd()

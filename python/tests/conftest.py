@@ -15,5 +15,5 @@ def packages_come_from_the_sources_under_test():
     yield
     sources = Path(os.environ.get("MUSTER_TEST_SOURCES", Path(__file__).parents[2])).resolve()
     for name, module in list(sys.modules.items()):
-        if name.startswith("muster") and getattr(module, "__file__", None):
+        if name.startswith(("muster", "_muster")) and getattr(module, "__file__", None):
             assert Path(module.__file__).resolve().is_relative_to(sources / "python"), module

@@ -6,9 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from muster import Error, _auto_record, _auto_resume, _auto_support
-from muster._auto_record import Facts, Record
-from muster._lightning_files import written_after
+from _muster_hooks.auto_resume import joining, record, support
+from _muster_hooks.auto_resume.lightning_files import written_after
+from _muster_hooks.auto_resume.record import Facts, Record
+from muster import Error
 from muster._patches import replaced
 from muster._ranks import Ranks
 
@@ -17,9 +18,7 @@ FACTS = Facts(model="model", data="data", settings="settings", folder="out")
 
 def continues(changes, *, call=0, is_finished=False, has_other_command=False, has_ended=False):
     own = Record(replace(FACTS, **dict.fromkeys(changes.split(), "other")), call=0)
-    return _auto_record.continues(
-        own, Record(FACTS, call, is_finished), has_other_command, has_ended
-    )
+    return record.continues(own, Record(FACTS, call, is_finished), has_other_command, has_ended)
 
 
 def test_an_interrupted_training_continues_with_a_timestamp_or_a_split_without_a_seed():
@@ -54,12 +53,12 @@ def test_all_processes_of_the_job_have_to_train_together(
     monkeypatch, replicas, processes, size, expected
 ):
     refusals = []
-    monkeypatch.setattr(_auto_support, "refuse", refusals.append)
+    monkeypatch.setattr(support, "refuse", refusals.append)
     variables = {"RANK": 0, "LOCAL_RANK": 0, "LOCAL_WORLD_SIZE": processes}
     variables |= {"WORLD_SIZE": replicas * processes, "MUSTER_GANG_SIZE": replicas}
     for name, value in variables.items():
         monkeypatch.setenv(name, str(value))
-    assert _auto_support.find_ranks(0, size, 0) == expected
+    assert support.find_ranks(0, size, 0) == expected
     assert len(refusals) == (expected is None)
 
 
@@ -69,8 +68,8 @@ def test_all_processes_of_the_job_have_to_train_together(
 )
 def test_an_unsupported_version_is_refused(monkeypatch, version, needs, is_supported):
     refusals = []
-    monkeypatch.setattr(_auto_support, "refuse", refusals.append)
-    assert _auto_support.is_supported("library", version, (4, 46), {"": needs}) == is_supported
+    monkeypatch.setattr(support, "refuse", refusals.append)
+    assert support.is_supported("library", version, (4, 46), {"": needs}) == is_supported
     assert len(refusals) == (not is_supported)
 
 
@@ -78,7 +77,7 @@ def test_an_unsupported_version_is_refused(monkeypatch, version, needs, is_suppo
 def test_the_interval_is_a_number_of_seconds(monkeypatch, text, seconds):
     monkeypatch.setenv("MUSTER_CHECKPOINT_EVERY", text)
     with pytest.raises(Error) if seconds == 0 else nullcontext():
-        assert _auto_resume._fixed_interval() == seconds
+        assert joining._fixed_interval() == seconds
 
 
 def test_replaced_attributes_return_after_an_error():

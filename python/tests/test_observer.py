@@ -16,16 +16,16 @@ from types import SimpleNamespace
 
 import pytest
 
-import muster_observer
-from muster_observer import snapshots
-from muster_observer.collectives import Counters, FlightRecorder, turn_recorder_on
-from muster_observer.hooks import KEPT_STEPS, Observer, Progress
-from muster_observer.logged import Logger
-from muster_observer.place import BackwardCalls
-from muster_observer.reporter import STILL_SECONDS, Reporter
-from muster_observer.samples import Sampler
-from muster_observer.snapshots import Snapshot
-from muster_observer.waiting import WaitingTime
+import _muster_hooks
+from _muster_hooks.observer import snapshots
+from _muster_hooks.observer.collectives import Counters, FlightRecorder, turn_recorder_on
+from _muster_hooks.observer.hooks import KEPT_STEPS, Observer, Progress
+from _muster_hooks.observer.logged import Logger
+from _muster_hooks.observer.place import BackwardCalls
+from _muster_hooks.observer.reporter import STILL_SECONDS, Reporter
+from _muster_hooks.observer.samples import Sampler
+from _muster_hooks.observer.snapshots import Snapshot
+from _muster_hooks.observer.waiting import WaitingTime
 
 
 class Gpu:
@@ -397,15 +397,15 @@ def test_a_process_that_is_no_longer_observed_leaves_its_group(tmp_path, monkeyp
 
 
 def run(program):
-    folder = Path(muster_observer.__file__).parents[1]
+    folder = Path(_muster_hooks.__file__).parents[1]
     subprocess.run([sys.executable, "-c", dedent(program)], cwd=folder, check=True, timeout=60)
 
 
 def test_the_reporter_is_a_real_thread_after_a_library_has_replaced_threads():
     run("""
-        import _thread, muster_observer
+        import _thread, _muster_hooks
         _thread.start_new_thread = None
-        from muster_observer import hooks, reporter
+        from _muster_hooks.observer import hooks, reporter
         reporter.Reporter(hooks.Observer(None), hooks.Progress()).start()
     """)
 
@@ -413,7 +413,7 @@ def test_the_reporter_is_a_real_thread_after_a_library_has_replaced_threads():
 def test_reading_the_frames_does_not_deadlock_with_the_garbage_collector():
     run("""
         import gc, threading
-        from muster_observer.threads import current_frames
+        from _muster_hooks.observer.threads import current_frames
         class Node: pass
         for allocations in range(-2, 4):
             gc.set_threshold(700)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-SOURCES = Path(__file__).parents[1] / "muster_standby"
+SOURCES = Path(__file__).parents[1] / "_muster_hooks"
 
 
 class Run:
@@ -20,7 +20,7 @@ class Run:
         self.project.mkdir()
         self.opened.mkdir(parents=True)
         shutil.copy(SOURCES / "sitecustomize.py", self.folder)
-        shutil.copy(SOURCES / "opened_files.py", self.folder / "_muster_opened_files.py")
+        shutil.copytree(SOURCES, self.folder / SOURCES.name)
 
     def start(self, program, since_ns=None):
         """Returns the output, and the records of the journal by their kind and path."""

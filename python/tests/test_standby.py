@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from muster_standby.late_variables import late_names
-from muster_standby.program import Program, UnsupportedCall
+from _muster_hooks.standby.late_variables import late_names
+from _muster_hooks.standby.program import Program, UnsupportedCall
 
 FILES = {
     "plain.py": '"""Text."""\nimport csv\nSIZE = 3\ndef double(x): return 2 * x',
@@ -69,7 +69,10 @@ def test_a_program_whose_work_is_an_import_is_refused():
         ("{name: value for name, value in os.environ.items() if name.startswith('TQDM')}", False),
         ("dict(os.environ).get('HOME')", False),
         ("os.environ['HOME']", False),
-        ("from muster_standby.observer import Observer; Observer().changed_variables()", False),
+        (
+            "from _muster_hooks.standby.observer import Observer; Observer().changed_variables()",
+            False,
+        ),
         ("os.getenv('MASTER_PORT')", True),
         ("'MASTER_PORT' in os.environ", True),
         ("kept = os.environ.copy()", True),
@@ -81,7 +84,7 @@ def test_a_program_whose_work_is_an_import_is_refused():
 )
 def test_a_late_variable_counts_as_used_unless_it_is_only_copied_and_dropped(code, is_used):
     check = (
-        "import os\nfrom muster_standby.late_variables import UseRecorder\n"
+        "import os\nfrom _muster_hooks.standby.late_variables import UseRecorder\n"
         f"recorder = UseRecorder(['MASTER_PORT'])\nwith recorder: {code}\n"
         "print(bool(recorder.used_names()))"
     )

@@ -42,7 +42,7 @@ impl Frame {
 
     /// Whether it is the code with which a standby or a fork server has started the program.
     pub(crate) fn is_starter(&self) -> bool {
-        self.path.contains("/_muster_standby/program.py") || self.file().starts_with("_warm_")
+        self.path.contains("/_muster_hooks/standby/program.py") || self.file().starts_with("_warm_")
     }
 
     fn is_installed(&self) -> bool {

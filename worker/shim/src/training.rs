@@ -27,8 +27,8 @@ pub(crate) use connection::Connection;
 use connection::{Farewell, Frames, Opening, Peer};
 pub use module::ModuleCopy;
 pub(crate) use module::{
-    announce, bind, install_file_observer, install_import_observer, install_observer,
-    install_standby_code, is_notebook, is_observed, precede_sitecustomize,
+    announce, bind, install_file_observer, install_import_observer, install_observer, is_notebook,
+    is_observed, precede_sitecustomize,
 };
 use observers::Observers;
 

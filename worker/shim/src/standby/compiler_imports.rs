@@ -1,4 +1,4 @@
-//! The records of `python/muster_standby/observer.py`, which the shim passes on to standbys.
+//! The records of `python/_muster_hooks/standby/observer.py`, which the shim passes on to standbys.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

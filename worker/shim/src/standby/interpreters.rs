@@ -1,5 +1,5 @@
 //! The interpreters of a standby, from their start until they run a program or exit. Their own side
-//! is in `python/muster_standby`.
+//! is in `python/_muster_hooks/standby`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -117,7 +117,7 @@ impl Interpreters {
         fs::create_dir(&folder)?;
         let listener = socket::listen(&folder, SOCKET)?;
         listener.set_nonblocking(true)?;
-        training::install_standby_code(directory)?;
+        training::install_import_observer(directory)?;
         Ok(Self {
             folder,
             listener,

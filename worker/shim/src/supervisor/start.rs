@@ -390,7 +390,7 @@ impl Supervisor {
     }
 
     /// A container cannot write the journal, because it has Muster's folder read-only.
-    fn observe_files(&self) {
+    fn observe_files(&mut self) {
         let spec = &self.launch.spec;
         let plan = &self.launch.containers[self.main_index()];
         if let Some(submitted) = &spec.submit_dir
@@ -399,7 +399,7 @@ impl Supervisor {
             && plan.engine.is_none()
             && let Err(error) = crate::training::install_file_observer(&self.directory, submitted)
         {
-            log_error(format_args!("cannot observe the files that the program opens: {error}"));
+            self.control.notice(format!("the opened files are not observed: {error}"));
         }
     }
 

@@ -1,5 +1,6 @@
-//! The Python module `muster`, which every replica can import. It lies next to the socket, so it
-//! always matches this shim.
+//! The Python module `muster`, which every replica can import, and the hooks that run in programs
+//! without an import (`python/_muster_hooks`). They lie next to the socket, so they always match
+//! this shim.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -22,142 +23,69 @@ const MOUNT_DIR: &str = "/.muster/training";
 const INITIAL_VARIABLES: &str = "MUSTER_INITIAL_VARIABLES";
 /// Well below the kernel's limit for one variable.
 const MAX_NAMES_BYTES: usize = 16 << 10;
+/// The file whose presence switches on the observer of trainings.
+const OBSERVED_FILE: &str = "observed";
+/// The file of [`HOOKS`] that Python has to find outside that package.
+const STARTUP_FILE: &str = "sitecustomize.py";
 
-macro_rules! sources {
-    ($package:literal: $($name:literal),*) => {
-        [$(($name, include_str!(concat!("../../../../python/", $package, "/", $name)))),*]
+/// A package of the folder `python`, with the path and the text of each of its sources.
+struct Package {
+    name: &'static str,
+    sources: &'static [(&'static str, &'static str)],
+}
+
+/// The build script lists the sources.
+macro_rules! package {
+    ($name:literal) => {
+        Package { name: $name, sources: include!(concat!(env!("OUT_DIR"), "/", $name, ".rs")) }
     };
 }
 
-const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 47] = sources![
-    "muster":
-    "__init__.py",
-    "_addresses.py",
-    "_auto_lightning.py",
-    "_auto_record.py",
-    "_auto_resume.py",
-    "_auto_support.py",
-    "_auto_trainer.py",
-    "_background.py",
-    "_best_model.py",
-    "_callbacks.py",
-    "_command.py",
-    "_connection.py",
-    "_copier.py",
-    "_dataset_files.py",
-    "_description.py",
-    "_diagnosis.py",
-    "_earlier_run.py",
-    "_early_signal.py",
-    "_fingerprint.py",
-    "_folders.py",
-    "_gradient_order.py",
-    "_identity.py",
-    "_inventory.py",
-    "_lightning_files.py",
-    "_lightning_loops.py",
-    "_mounts.py",
-    "_new_checkpoint.py",
-    "_patches.py",
-    "_process_groups.py",
-    "_ranks.py",
-    "_readers.py",
-    "_record.py",
-    "_run_options.py",
-    "_saver.py",
-    "_selection.py",
-    "_session.py",
-    "_shards.py",
-    "_signals.py",
-    "_space.py",
-    "_trainer_files.py",
-    "_trainer_snapshot.py",
-    "_values.py",
-    "client.py",
-    "keras.py",
-    "lightning.py",
-    "transformers.py",
-    "trl.py"
-];
-
+const MODULE: Package = package!("muster");
+const HOOKS: Package = package!("_muster_hooks");
 /// The server of a notebook, which only a replica that runs it gets.
-const NOTEBOOK_PACKAGE: &str = "muster_notebook";
-const NOTEBOOK_SOURCES: [(&str, &str); 12] = sources![
-    "muster_notebook":
-    "__init__.py",
-    "__main__.py",
-    "_home.py",
-    "_kernels.py",
-    "_project.py",
-    "_proxy.py",
-    "_serve.py",
-    "_server.py",
-    "_sockets.py",
-    "_supervisor.py",
-    "_tensorboard.py",
-    "_tensorboard_command.py"
-];
+const NOTEBOOK: Package = package!("muster_notebook");
 
-/// The observer of trainings, which every replica of a job gets.
-const OBSERVER_PACKAGE: &str = "_muster_observer";
-const OBSERVER_SOURCES: &[(&str, &str)] = &sources![
-    "muster_observer":
-    "__init__.py",
-    "channel.py",
-    "collectives.py",
-    "deepspeed.py",
-    "hooks.py",
-    "keras.py",
-    "lightning.py",
-    "lightning_ranks.py",
-    "logged.py",
-    "place.py",
-    "replicas.py",
-    "reporter.py",
-    "samples.py",
-    "snapshots.py",
-    "threads.py",
-    "trainer.py",
-    "waiting.py"
-];
+impl Package {
+    /// Returns the package's folders, each before its subfolders.
+    fn folders(&self, parent: &Path) -> BTreeSet<PathBuf> {
+        let inner = self.sources.iter().flat_map(|(file, _)| Path::new(file).ancestors().skip(1));
+        inner.map(|folder| parent.join(self.name).join(folder)).collect()
+    }
 
-/// The code of standby interpreters, which only a standby gets.
-const STANDBY_PACKAGE: &str = "_muster_standby";
-const STANDBY_SOURCES: [(&str, &str); 11] = sources![
-    "muster_standby":
-    "client.py",
-    "connections.py",
-    "dependencies.py",
-    "early_compiler.py",
-    "guard.py",
-    "interpreter.py",
-    "late_variables.py",
-    "planner.py",
-    "process.py",
-    "program.py",
-    "startup.py"
-];
-/// The part of that package that the replica before a standby needs.
-const IMPORT_OBSERVER_SOURCES: [(&str, &str); 2] =
-    sources!["muster_standby": "__init__.py", "observer.py"];
-const STARTUP_SOURCES: [(&str, &str); 1] = sources!["muster_standby": "sitecustomize.py"];
-const OPENED_FILES_SOURCES: [(&str, &str); 1] = [(
-    "_muster_opened_files.py",
-    include_str!("../../../../python/muster_standby/opened_files.py"),
-)];
+    fn create_folders(&self, parent: &Path) -> io::Result<()> {
+        for folder in self.folders(parent) {
+            fs::create_dir_all(&folder)?;
+            set_mode(&folder, 0o755)?;
+        }
+        Ok(())
+    }
+
+    fn write(&self, parent: &Path) -> io::Result<()> {
+        self.create_folders(parent)?;
+        for (file, text) in self.sources {
+            write_source(&parent.join(self.name).join(file), text)?;
+        }
+        Ok(())
+    }
+
+    /// Makes a hard link in `parent` to each file of the package in `copy`.
+    fn link(&self, copy: &Path, parent: &Path) -> io::Result<()> {
+        self.create_folders(parent)?;
+        for (file, _) in self.sources {
+            fs::hard_link(copy.join(self.name).join(file), parent.join(self.name).join(file))?;
+        }
+        Ok(())
+    }
+}
 
 fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-fn write_package(package: &Path, sources: &[(&str, &str)]) -> io::Result<()> {
-    fs::create_dir_all(package)?;
-    for (name, text) in sources {
-        fs::write(package.join(name), text)?;
-        set_mode(&package.join(name), 0o444)?;
-    }
-    set_mode(package, 0o755)
+fn write_source(path: &Path, text: &str) -> io::Result<()> {
+    fs::write(path, text)?;
+    set_mode(path, 0o444)
 }
 
 /// An agent's copy of the module. Replicas get links to it, which cost far less than new files.
@@ -183,10 +111,8 @@ impl ModuleCopy {
         }
 
         let copy = folder.join(random::hexadecimal()?);
-        write_package(&copy.join(MODULE_PACKAGE), &MODULE_SOURCES)?;
-        write_package(&copy.join(STANDBY_PACKAGE), &IMPORT_OBSERVER_SOURCES)?;
-        write_package(&copy.join(STANDBY_PACKAGE), &STANDBY_SOURCES)?;
-        write_package(&copy.join(OBSERVER_PACKAGE), OBSERVER_SOURCES)?;
+        MODULE.write(&copy)?;
+        HOOKS.write(&copy)?;
         Ok(Self(copy))
     }
 
@@ -204,28 +130,25 @@ impl ModuleCopy {
     /// Replicas that have the agent's files and account share the folder, and so its bytecode.
     fn share_with(&self, directory: &Path) {
         let folder = directory.join(TRAINING_DIR);
-        let package = self.0.join(MODULE_PACKAGE);
+        let package = self.0.join(MODULE.name);
         if package.exists() && fs::create_dir(&folder).is_ok() {
-            let _ = symlink(package, folder.join(MODULE_PACKAGE));
+            let _ = symlink(package, folder.join(MODULE.name));
         }
     }
 
     /// Makes a hard link to each file, for a replica that will run as `owner`.
     fn link_into(&self, directory: &Path, owner: Option<&Account>) {
         let folder = directory.join(TRAINING_DIR);
-        let package = folder.join(MODULE_PACKAGE);
         let link = || {
             fs::create_dir(&folder)?;
-            fs::create_dir(&package)?;
-            for (name, _) in MODULE_SOURCES {
-                fs::hard_link(self.0.join(MODULE_PACKAGE).join(name), package.join(name))?;
-            }
-            set_mode(&package, 0o755)?;
+            MODULE.link(&self.0, &folder)?;
+            HOOKS.link(&self.0, &folder)?;
             // The files stay the agent's, so that no account can change what others import.
-            owner.map_or(Ok(()), |owner| {
-                let give = |path: &Path| lchown(path, Some(owner.uid), Some(owner.gid));
-                give(&package).and_then(|()| give(&folder))
-            })
+            let Some(owner) = owner else { return Ok(()) };
+            let packages = MODULE.folders(&folder).into_iter().chain(HOOKS.folders(&folder));
+            // Parents come last, because their owner could replace a subfolder with a link.
+            let mut folders = packages.rev().chain([folder.clone()]);
+            folders.try_for_each(|path| lchown(path, Some(owner.uid), Some(owner.gid)))
         };
         if link().is_err() {
             let _ = fs::remove_dir_all(&folder);
@@ -235,7 +158,7 @@ impl ModuleCopy {
 
 /// Returns the agent's copy that the replica in `directory` shares.
 fn shared_copy(directory: &Path) -> Option<PathBuf> {
-    let package = fs::read_link(directory.join(TRAINING_DIR).join(MODULE_PACKAGE)).ok()?;
+    let package = fs::read_link(directory.join(TRAINING_DIR).join(MODULE.name)).ok()?;
     package.parent().map(Path::to_owned)
 }
 
@@ -246,19 +169,18 @@ fn is_mounted(plan: &ContainerPlan) -> bool {
 
 /// Whether a command starts Muster's server for notebooks.
 pub(crate) fn is_notebook(command: &[String]) -> bool {
-    command.iter().any(|word| word == NOTEBOOK_PACKAGE)
+    command.iter().any(|word| word == NOTEBOOK.name)
 }
 
 /// Creates the directory with the module and the socket. The replica's directory keeps other host
 /// users out.
 pub(super) fn install(directory: &Path, command: &[String]) -> io::Result<UnixListener> {
     let folder = directory.join(TRAINING_DIR);
-    let package = folder.join(MODULE_PACKAGE);
-    if !package.exists() {
-        write_package(&package, &MODULE_SOURCES)?;
+    if !folder.join(MODULE.name).exists() {
+        MODULE.write(&folder)?;
     }
     if is_notebook(command) {
-        write_package(&folder.join(NOTEBOOK_PACKAGE), &NOTEBOOK_SOURCES)?;
+        NOTEBOOK.write(&folder)?;
     }
     set_mode(&folder, 0o755)?;
     let listener = socket::listen(&folder, TRAINING_SOCKET)?;
@@ -274,12 +196,8 @@ pub(crate) fn is_observed(pod: &PodSpec) -> bool {
 
 /// Makes every Python of a replica report the health of its training.
 pub(crate) fn install_observer(directory: &Path) -> io::Result<()> {
-    let folder = directory.join(TRAINING_DIR);
-    match shared_copy(directory) {
-        Some(copy) => symlink(copy.join(OBSERVER_PACKAGE), folder.join(OBSERVER_PACKAGE))?,
-        None => write_package(&folder.join(OBSERVER_PACKAGE), OBSERVER_SOURCES)?,
-    }
-    install_startup_code(&folder)
+    fs::write(directory.join(TRAINING_DIR).join(OBSERVED_FILE), "")?;
+    install_hooks(directory)
 }
 
 /// Repeats Muster's folder at the start of `PYTHONPATH` if another one there has a `sitecustomize`,
@@ -293,47 +211,43 @@ pub(crate) fn precede_sitecustomize(environment: &mut [(String, String)], direct
         let files = [format!("{name}.py"), format!("{name}/__init__.py")];
         others.split(':').any(|it| files.iter().any(|file| directory.join(it).join(file).exists()))
     };
-    if has_module("sitecustomize") && !has_module(MODULE_PACKAGE) {
+    if has_module("sitecustomize") && !has_module(MODULE.name) {
         *path = format!("{own}:{path}");
     }
 }
 
-/// Makes every Python of a replica run the code of standby interpreters when it starts.
-pub(crate) fn install_standby_code(directory: &Path) -> io::Result<()> {
-    if shared_copy(directory).is_none() {
-        write_package(&directory.join(TRAINING_DIR).join(STANDBY_PACKAGE), &STANDBY_SOURCES)?;
-    }
-    install_import_observer(directory)
-}
-
 /// Makes every Python of a replica record what its standby has to know.
 pub(crate) fn install_import_observer(directory: &Path) -> io::Result<()> {
-    let folder = directory.join(TRAINING_DIR);
     fs::create_dir(crate::standby::compiler_imports::folder(directory))?;
-    match shared_copy(directory) {
-        Some(copy) => symlink(copy.join(STANDBY_PACKAGE), folder.join(STANDBY_PACKAGE))?,
-        None => write_package(&folder.join(STANDBY_PACKAGE), &IMPORT_OBSERVER_SOURCES)?,
-    }
-    install_startup_code(&folder)
+    install_hooks(directory)
 }
 
 /// Makes every Python of a replica note the files that it opens in the project of `submitted`.
 pub(crate) fn install_file_observer(directory: &Path, submitted: &str) -> io::Result<()> {
     let since = record::launch_time_ns(directory)?;
-    let folder = directory.join(TRAINING_DIR);
-    let opened = folder.join(OPENED_DIR);
+    let opened = directory.join(TRAINING_DIR).join(OPENED_DIR);
     fs::create_dir(&opened)?;
     let suffixes = muster_model::observation::source_extensions().map(|it| format!(".{it} "));
     let suffixes: String = suffixes.collect();
     fs::write(opened.join("scope"), format!("{since}\0{suffixes}\0{submitted}"))?;
     fs::write(opened.join(JOURNAL_FILE), "")?;
-    write_package(&folder, &OPENED_FILES_SOURCES)?;
-    install_startup_code(&folder)
+    install_hooks(directory)
 }
 
-fn install_startup_code(folder: &Path) -> io::Result<()> {
-    let [(name, _)] = STARTUP_SOURCES;
-    if folder.join(name).exists() { Ok(()) } else { write_package(folder, &STARTUP_SOURCES) }
+/// Makes every Python of a replica start the hooks that are switched on.
+fn install_hooks(directory: &Path) -> io::Result<()> {
+    let folder = directory.join(TRAINING_DIR);
+    let package = folder.join(HOOKS.name);
+    if !package.exists() {
+        match shared_copy(directory) {
+            Some(copy) => symlink(copy.join(HOOKS.name), &package)?,
+            None => HOOKS.write(&folder)?,
+        }
+    }
+    if folder.join(STARTUP_FILE).exists() {
+        return Ok(());
+    }
+    fs::copy(package.join(STARTUP_FILE), folder.join(STARTUP_FILE)).map(drop)
 }
 
 /// Returns the bind mount of the directory for a container with an image.
@@ -383,17 +297,17 @@ mod tests {
     fn a_replica_keeps_its_module_whatever_happens_to_the_agents_copy() {
         let data = tempfile::tempdir().unwrap();
         let copy = ModuleCopy::create(&data.path().join("module"), data.path()).unwrap();
-        let (name, text) = MODULE_SOURCES[0];
+        let (name, text) = MODULE.sources[0];
         let replica = |directory: &str| {
             let directory = data.path().join(directory);
             fs::create_dir(&directory).unwrap();
             copy.link_into(&directory, None);
             install(&directory, &[]).unwrap();
-            directory.join(TRAINING_DIR).join(MODULE_PACKAGE).join(name)
+            directory.join(TRAINING_DIR).join(MODULE.name).join(name)
         };
         let linked = replica("linked");
         assert_eq!(linked.metadata().unwrap().nlink(), 2);
-        fs::remove_file(copy.0.join(MODULE_PACKAGE).join(name)).unwrap();
+        fs::remove_file(copy.0.join(MODULE.name).join(name)).unwrap();
         for file in [linked, replica("written")] {
             assert_eq!(fs::read_to_string(file).unwrap(), text);
         }
@@ -427,9 +341,9 @@ mod tests {
         start_agent();
         start_agent();
         assert_eq!(fs::read_dir(&copies).unwrap().count(), 2);
-        install_standby_code(&replica).unwrap();
+        install_import_observer(&replica).unwrap();
         for (package, (name, text)) in
-            [(MODULE_PACKAGE, MODULE_SOURCES[0]), (STANDBY_PACKAGE, STANDBY_SOURCES[0])]
+            [(MODULE.name, MODULE.sources[0]), (HOOKS.name, HOOKS.sources[0])]
         {
             let file = replica.join(TRAINING_DIR).join(package).join(name);
             assert_eq!(fs::read_to_string(file).unwrap(), text);

@@ -15,7 +15,7 @@ from typing import Any
 
 import torch
 
-from ._identity import digest
+from muster._identity import digest
 
 _SAMPLES = 8
 _MAX_ATTRIBUTES = 200

@@ -1,8 +1,8 @@
 """Notes which files of its project a run in place opens, and copies the sources that have changed.
 
-The shim installs this file as `_muster_opened_files`, beside the folder `opened`. The agent reads
-the journal there (docs/development/adr/0088-observed-runs.md). Nothing here raises into the
-program, and only modules that every Python has already loaded are used.
+The agent reads the journal in the folder `opened` (docs/development/adr/0088-observed-runs.md).
+Nothing here raises into the program, and only modules that every Python has already loaded are
+used.
 """
 
 from __future__ import annotations

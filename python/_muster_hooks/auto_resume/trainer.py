@@ -15,16 +15,18 @@ import torch
 import transformers
 from transformers.trainer_callback import TrainerCallback
 
-from . import Error, _auto_resume, _auto_support, _fingerprint, _trainer_snapshot
-from ._auto_record import Facts
-from ._auto_resume import Training, portable
-from ._best_model import values_of_all_ranks
-from ._callbacks import capture_random_state, exit_if_stopping, restore_random_state
-from ._gradient_order import GradientOrder
-from ._identity import local_path
-from ._patches import replaced
-from ._signals import HandledSignals
-from ._trainer_files import FOLDER, distribute_best, folder_of_step, resume_path
+from muster import Error
+from muster._best_model import values_of_all_ranks
+from muster._callbacks import capture_random_state, exit_if_stopping, restore_random_state
+from muster._gradient_order import GradientOrder
+from muster._identity import local_path
+from muster._patches import replaced
+from muster._trainer_files import FOLDER, distribute_best, folder_of_step, resume_path
+
+from . import fingerprint, joining, support, trainer_snapshot
+from .joining import Training, portable
+from .record import Facts
+from .signals import HandledSignals
 
 _OLDEST_VERSION = (4, 46)
 _METHODS = (
@@ -59,28 +61,28 @@ def attach(module: Any) -> None:
 
 def _join(trainer: Any, stack: ExitStack) -> Training | None:
     args = trainer.args
-    ranks = _auto_support.find_ranks(args.process_index, args.world_size, args.local_process_index)
+    ranks = support.find_ranks(args.process_index, args.world_size, args.local_process_index)
     if not ranks:
         return None
-    return stack.enter_context(_auto_resume.join(_facts(trainer), ranks))
+    return stack.enter_context(joining.join(_facts(trainer), ranks))
 
 
 def _may_attach(trainer: Any, call: inspect.BoundArguments) -> bool:
-    if not _auto_resume.may_attach():
+    if not joining.may_attach():
         return False
     if call.arguments.get("trial") is not None:
-        _auto_support.refuse("hyperparameter_search() is not supported; use `muster search`")
+        support.refuse("hyperparameter_search() is not supported; use `muster search`")
         return False
     is_sharded = any(hasattr(it, "device_mesh") for it in trainer.model.parameters())
     if is_sharded and not trainer.is_fsdp_enabled:
-        _auto_support.refuse("the Trainer cannot resume a model that it has not sharded itself")
+        support.refuse("the Trainer cannot resume a model that it has not sharded itself")
         return False
     try:
         getattr(transformers.trainer, "check_torch_load_is_safe", lambda: None)()
     except ValueError:
-        _auto_support.refuse(f"this Trainer loads no checkpoint with torch {torch.__version__}")
+        support.refuse(f"this Trainer loads no checkpoint with torch {torch.__version__}")
         return False
-    return _auto_support.is_supported(
+    return support.is_supported(
         "transformers", transformers.__version__, _OLDEST_VERSION, {trainer: _METHODS}
     )
 
@@ -88,9 +90,9 @@ def _may_attach(trainer: Any, call: inspect.BoundArguments) -> bool:
 def _facts(trainer: Any) -> Facts:
     settings = {name: str(getattr(trainer.args, name, None)) for name in _SETTINGS.split()}
     return Facts(
-        model=_fingerprint.of_model(trainer.model),
-        data=_fingerprint.of_value(trainer.train_dataset),
-        settings=_fingerprint.of_value([type(trainer).__name__, settings]),
+        model=fingerprint.of_model(trainer.model),
+        data=fingerprint.of_value(trainer.train_dataset),
+        settings=fingerprint.of_value([type(trainer).__name__, settings]),
         folder=portable(trainer.args.output_dir),
     )
 
@@ -122,7 +124,7 @@ class AutoResume(TrainerCallback):
                 f"{type(self._trainer).__name__} has not loaded the checkpoint of step "
                 f"{resume.step}; run it without --auto-resume"
             )
-        self._can_take_snapshot = _trainer_snapshot.is_possible(self._trainer)
+        self._can_take_snapshot = trainer_snapshot.is_possible(self._trainer)
         self._order = GradientOrder(self._trainer.model_wrapped, resume)
         if resume:
             self._restore(self._training.load_rank_state(), control)
@@ -169,7 +171,7 @@ class AutoResume(TrainerCallback):
             self._order.save(new)
             # The last and the best checkpoint are whole models, which a user may want to load.
             if self._can_take_snapshot and not (is_last or is_best):
-                _trainer_snapshot.save(self._trainer, new, name)
+                trainer_snapshot.save(self._trainer, new, name)
             else:
                 folder = new.shared(FOLDER)
                 self._training.write_together(lambda: self._let_trainer_save(folder))

@@ -7,11 +7,13 @@ import marshal
 import os
 import sys
 
+from .. import FOLDER as MUSTER_FOLDER
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-FOLDER = os.path.join(os.path.dirname(os.path.dirname(__file__)), "standbys")
+FOLDER = os.path.join(MUSTER_FOLDER, "standbys")
 SHIM_SOCKET = "shim.sock"
 # Files that the imports open must get the same numbers as in a cold start.
 FIRST_PRIVATE_DESCRIPTOR = 900

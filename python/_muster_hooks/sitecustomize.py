@@ -1,7 +1,6 @@
-"""Runs before the program in every Python of a replica that is observed or may get a standby.
+"""Runs before the program in every Python of a replica for which any hook is switched on.
 
-The shim installs this file beside any of `_muster_observer`, `_muster_opened_files` and
-`_muster_standby` (docs/development/adr/0029-standbys.md).
+The shim installs a copy of this file beside the package, where Python finds it.
 """
 
 import sys
@@ -38,17 +37,6 @@ def _run_hidden_module() -> bool:
     return True
 
 
-def _start_observer(name: str, *arguments: str) -> None:
-    earlier_modules = set(sys.modules)
-    try:  # noqa: SIM105 (contextlib is not loaded yet)
-        __import__(name).start(*arguments)
-    except Exception:
-        # The run is not observed, or this Python is too old.
-        pass
-    for module in set(sys.modules) - earlier_modules:
-        del sys.modules[module]
-
-
 def _start() -> None:
     own_folder, *callers = _running_folders()
     if own_folder in callers:
@@ -56,8 +44,6 @@ def _start() -> None:
         _run_hidden_module()
         return
 
-    _start_observer("_muster_opened_files", f"{__file__.rpartition('/')[0]}/opened")
-    _start_observer("_muster_observer")
     has_hidden_module = False
 
     def finish_startup() -> None:
@@ -66,10 +52,12 @@ def _start() -> None:
 
     earlier_modules = set(sys.modules)
     system = sys.modules["os"]
-    standbys = f"{system.path.dirname(__file__)}/standbys"
-    module = "startup" if system.path.isdir(standbys) else "observer"
+    folder = system.path.dirname(__file__)
+    standbys = f"{folder}/standbys"
     try:
-        start = __import__(f"_muster_standby.{module}", fromlist=["start"]).start
+        hooks = __import__("_muster_hooks")
+        hooks.start_observers(folder)
+        start = hooks.load_start(folder)
     except BaseException:
         # This Python may be too old. A standby must never run its program unasked.
         if system.path.exists(f"{standbys}/{system.getpid()}.plan"):

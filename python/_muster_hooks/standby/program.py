@@ -10,10 +10,11 @@ import sysconfig
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from .. import FOLDER as MUSTER_FOLDER
+
 # Interpreter options that change neither the search path nor what runs before the program.
 OPTIONS_WITHOUT_VALUE = ("-u", "-B", "-O", "-OO")
 OPTIONS_WITH_VALUE = ("-W", "-X")
-MUSTER_FOLDER = os.path.dirname(os.path.dirname(__file__))
 # A replica's layer adds the packages of its environment to the search path.
 PACKAGE_FOLDERS = [path for path in sys.path if path.endswith(("site-packages", "dist-packages"))]
 INSTALL_FOLDERS = tuple(

@@ -8,11 +8,12 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from ._auto_resume import copy_whole, portable
-from ._best_model import values_of_all_ranks
-from ._identity import local_path
-from ._patches import replaced
-from ._ranks import is_first_in_replica
+from muster._best_model import values_of_all_ranks
+from muster._identity import local_path
+from muster._patches import replaced
+from muster._ranks import is_first_in_replica
+
+from .joining import copy_whole, portable
 
 _PATH_KEYS = ("best_model_path", "kth_best_model_path", "last_model_path")
 

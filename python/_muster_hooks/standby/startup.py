@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 
+from .. import forget_modules
 from . import client, interpreter, observer
 from .connections import FOLDER
 
@@ -37,7 +38,7 @@ def start(earlier_modules: set[str], finish_startup: Callable[[], None]) -> None
 
     try:
         standby = interpreter.Standby(plan_file)
-        observer.forget_modules(earlier_modules)
+        forget_modules(earlier_modules)
         standby.run(finish_startup)
     except BaseException:
         # Python would go on to run the program.

@@ -1,7 +1,4 @@
-"""Joins the job for a training whose script does not call Muster (`--auto-resume`).
-
-docs/development/adr/0090-auto-resume.md explains the design.
-"""
+"""Joins the job for a training whose script does not call Muster (`--auto-resume`)."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from . import (
+from muster import (
     Checkpoint,
     Error,
     NewCheckpoint,
@@ -23,15 +20,16 @@ from . import (
     _require_session,
     checkpoint,
 )
-from ._auto_record import MIN_INTERVAL_SECONDS, Facts, Record, continues, describe_difference
-from ._auto_support import notify, refuse
-from ._best_model import distribute, values_of_all_ranks
-from ._callbacks import BEST_PIN, Progress, load_rank_state
-from ._connection import Refused
-from ._description import read_description
-from ._diagnosis import describe
-from ._identity import portable_path
-from ._ranks import Ranks
+from muster._best_model import distribute, values_of_all_ranks
+from muster._callbacks import BEST_PIN, Progress, load_rank_state
+from muster._connection import Refused
+from muster._description import read_description
+from muster._diagnosis import describe
+from muster._identity import portable_path
+from muster._ranks import Ranks
+
+from .record import MIN_INTERVAL_SECONDS, Facts, Record, continues, describe_difference
+from .support import notify, refuse
 
 FOLDER_VARIABLE = "MUSTER_CHECKPOINT_FOLDER"
 EVERY_VARIABLE = "MUSTER_CHECKPOINT_EVERY"

@@ -9,7 +9,7 @@ import os
 import threading
 import time
 
-from . import channel, report_failure
+from .. import channel, report_failure
 from .hooks import is_from_signal_handler
 
 TYPE_CHECKING = False

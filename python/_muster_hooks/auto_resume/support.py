@@ -8,9 +8,9 @@ import sys
 from contextlib import suppress
 from typing import Any
 
-from ._best_model import process_group
-from ._connection import Connection, Error
-from ._ranks import Ranks, is_first_in_replica
+from muster._best_model import process_group
+from muster._connection import Connection, Error
+from muster._ranks import Ranks, is_first_in_replica
 
 _MAX_NOTICE_CHARS = 200
 _notices: set[str] = set()

@@ -1,7 +1,7 @@
-"""Lets Lightning and Fabric start their own ranks in a job of one process.
+"""Lets Lightning and Fabric start their own ranks, as they do without Muster.
 
 With torchrun's variables, they assume that all ranks exist already, and refuse a second device.
-The variables are removed only in that case, so every other program keeps them.
+The variables are removed only in that case, and in a job of one process. Other programs keep them.
 """
 
 from __future__ import annotations
@@ -42,9 +42,25 @@ def attach(module: Any) -> None:
                     os.environ.pop(name, None)
         except Exception as error:
             report_failure("Lightning", error)
-        return original(self)
+        environment = original(self)
+        try:
+            if not environment.creates_processes_externally and _has_several_ranks(self):
+                _divide_threads(len(self._parallel_devices))
+        except Exception as error:
+            report_failure("Lightning", error)
+        return environment
 
     connector._choose_and_init_cluster_environment = choose
+
+
+def _divide_threads(ranks: int) -> None:
+    """Lightning does this only without `OMP_NUM_THREADS`, and with all cores of the machine."""
+    # Without this variable, another Trainer or a rank does not divide the threads again.
+    chosen = os.environ.pop("MUSTER_THREADS", None)
+    if chosen is not None and chosen == os.environ.get("OMP_NUM_THREADS"):
+        share = max(int(chosen) // ranks, 1)
+        os.environ["OMP_NUM_THREADS"] = str(share)
+        sys.modules["torch"].set_num_threads(share)
 
 
 def _is_only_process() -> bool:
@@ -61,12 +77,17 @@ def _is_only_process() -> bool:
 
 
 def _needs_more_ranks(connector: Any, module: Any) -> bool:
-    strategy, environment = connector._strategy_flag, connector._cluster_environment_flag
-    # This strategy drives all devices from one process.
-    is_data_parallel = strategy == "dp" or type(strategy).__name__ == "DataParallelStrategy"
+    environment = connector._cluster_environment_flag
     return (
-        len(connector._parallel_devices) > 1
+        _has_several_ranks(connector)
         and connector._num_nodes_flag == 1
-        and not is_data_parallel
         and (environment is None or type(environment) is module.LightningEnvironment)
     )
+
+
+def _has_several_ranks(connector: Any) -> bool:
+    """Whether this node is to have more than one process."""
+    strategy = connector._strategy_flag
+    # This strategy drives all devices from one process.
+    is_data_parallel = strategy == "dp" or type(strategy).__name__ == "DataParallelStrategy"
+    return len(connector._parallel_devices) > 1 and not is_data_parallel

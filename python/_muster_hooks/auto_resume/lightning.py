@@ -14,16 +14,18 @@ from weakref import WeakSet
 
 import torch
 
-from . import _auto_resume, _auto_support, _fingerprint, _lightning_loops
-from ._auto_record import Facts
-from ._auto_resume import Training, portable
-from ._best_model import distribute
-from ._callbacks import Progress, capture_random_state, exit_if_stopping, restore_random_state
-from ._gradient_order import GradientOrder
-from ._lightning_files import OwnCheckpoints, written_after
-from ._lightning_loops import MODEL_FILE
-from ._patches import replaced
-from ._signals import HandledSignals
+from muster import _lightning_loops
+from muster._best_model import distribute
+from muster._callbacks import Progress, capture_random_state, exit_if_stopping, restore_random_state
+from muster._gradient_order import GradientOrder
+from muster._lightning_loops import MODEL_FILE
+from muster._patches import replaced
+
+from . import fingerprint, joining, support
+from .joining import Training, portable
+from .lightning_files import OwnCheckpoints, written_after
+from .record import Facts
+from .signals import HandledSignals
 
 _OLDEST_VERSION = (2, 2)
 # A `ModelCheckpoint` without a folder gets one at its first use, with a new number at each start.
@@ -57,20 +59,18 @@ def _may_attach(trainer: Any, package: Any) -> bool:
         trainer.fit_loop: "_can_stop_early _combined_loader _data_fetcher _data_source on_run_end",
         trainer.fit_loop.epoch_loop: "_is_training_done batch_progress on_advance_end",
     }
-    if trainer.fast_dev_run or not _auto_resume.may_attach():
+    if trainer.fast_dev_run or not joining.may_attach():
         return False
-    if not _auto_support.is_supported("Lightning", package.__version__, _OLDEST_VERSION, needs):
+    if not support.is_supported("Lightning", package.__version__, _OLDEST_VERSION, needs):
         return False
 
     kinds = (package.callbacks.LearningRateFinder, package.callbacks.BatchSizeFinder)
     finders = [callback for callback in trainer.callbacks if isinstance(callback, kinds)]
     # A `Tuner` calls `fit` only for its search, and then undoes the steps.
     if finders and not any(finder._early_exit for finder in finders):
-        _auto_support.refuse(f"{type(finders[0]).__name__} is not supported; use a Tuner instead")
+        support.refuse(f"{type(finders[0]).__name__} is not supported; use a Tuner instead")
     if method := getattr(trainer.strategy.launcher, "_start_method", None):
-        _auto_support.refuse(
-            f'a strategy that starts processes by {method} is not supported; use "ddp"'
-        )
+        support.refuse(f'a strategy that starts processes by {method} is not supported; use "ddp"')
     return not (finders or method)
 
 
@@ -90,10 +90,8 @@ class _Fit:
 
     def _join_and_load(self, *arguments: Any, **options: Any) -> None:
         trainer = self._trainer
-        ranks = _auto_support.find_ranks(
-            trainer.global_rank, trainer.world_size, trainer.local_rank
-        )
-        training = ranks and self._stack.enter_context(_auto_resume.join(self._facts(), ranks))
+        ranks = support.find_ranks(trainer.global_rank, trainer.world_size, trainer.local_rank)
+        training = ranks and self._stack.enter_context(joining.join(self._facts(), ranks))
         if not training:
             self._load(*arguments, **options)
             return
@@ -121,9 +119,9 @@ class _Fit:
             [getattr(logger, "_name", None) for logger in trainer.loggers],
         ]
         return Facts(
-            model=_fingerprint.of_model(model),
-            data=_fingerprint.of_value(_data_of(trainer.fit_loop._data_source.instance)),
-            settings=_fingerprint.of_value(settings),
+            model=fingerprint.of_model(model),
+            data=fingerprint.of_value(_data_of(trainer.fit_loop._data_source.instance)),
+            settings=fingerprint.of_value(settings),
             folder=" ".join([portable(trainer.default_root_dir), *self._given_folders.values()]),
         )
 

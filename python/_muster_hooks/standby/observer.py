@@ -9,6 +9,8 @@ from __future__ import annotations
 import os
 import sys
 
+from .. import FOLDER, forget_modules
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,7 +19,7 @@ if TYPE_CHECKING:
 COMPILER = "torch._dynamo"
 COMPILER_PACKAGES = (COMPILER, "torch._inductor")
 # The shim reads the file `PID` in this folder, and removes those of processes that have ended.
-RECORDS = os.path.join(os.path.dirname(os.path.dirname(__file__)), "compiler-imports")
+RECORDS = os.path.join(FOLDER, "compiler-imports")
 # The other lines of a record are names of variables, which have no `=`.
 IMPORTED = "=imported"
 OTHER_CHANGE = "=other"
@@ -107,9 +109,3 @@ def start(earlier_modules: set[str], finish_startup: Callable[[], None]) -> None
     Observer()
     forget_modules(earlier_modules)
     finish_startup()
-
-
-def forget_modules(earlier_modules: set[str]) -> None:
-    for name in sys.modules.keys() - earlier_modules:
-        del sys.modules[name]
-    sys.path_importer_cache.pop(os.path.dirname(__file__), None)

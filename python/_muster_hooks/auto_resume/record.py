@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from dataclasses import asdict, dataclass
 
-from . import Checkpoint, NewCheckpoint
+from muster import Checkpoint, NewCheckpoint
 
 MIN_INTERVAL_SECONDS = 2.0
 _RECORD_FILE = "auto-resume.json"

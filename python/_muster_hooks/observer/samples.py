@@ -9,7 +9,7 @@ import weakref
 from collections import deque
 from time import monotonic, sleep
 
-from . import get_ident
+from .. import get_ident
 from .hooks import nothing
 from .replicas import SAMPLED_WEIGHTS, ReplicaSample, evenly_chosen
 from .snapshots import Snapshot

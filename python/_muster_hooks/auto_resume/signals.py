@@ -9,8 +9,8 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
-from . import _early_signal
-from ._best_model import values_of_all_ranks
+from muster import _early_signal
+from muster._best_model import values_of_all_ranks
 
 # Schedulers and users ask a program to end with these.
 _STOP_SIGNALS = (

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 
+from .. import FOLDER
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import FrameType
@@ -12,8 +14,7 @@ if TYPE_CHECKING:
     # A file, a line number and a function.
     Line = tuple[str, int, str]
 
-MUSTER_FOLDER = os.path.dirname(os.path.dirname(__file__))
-SYSTEM_PREFIXES = (f"{os.path.dirname(os.__file__)}/", f"{MUSTER_FOLDER}/", "<frozen ")
+SYSTEM_PREFIXES = (f"{os.path.dirname(os.__file__)}/", f"{FOLDER}/", "<frozen ")
 LIBRARY_FOLDERS = ("/site-packages/", "/dist-packages/", "/torchinductor_", "<eval_with_key>")
 DECORATORS = ("wrapper", "wrapped", "wrapped_func", "inner", "decorate_context", "compile_wrapper")
 # The files from which a thread waits for a collective.

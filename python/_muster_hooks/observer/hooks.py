@@ -8,7 +8,7 @@ import sys
 import weakref
 from time import monotonic
 
-from . import get_ident, load, report_failure
+from .. import get_ident, load, report_failure
 from .place import BackwardCalls
 
 TYPE_CHECKING = False
@@ -112,7 +112,7 @@ class Observer:
         if not self._is_reporting:
             self._is_reporting = True
             self.progress = Progress()
-            load("reporter").Reporter(self, self.progress).start()
+            load("observer.reporter").Reporter(self, self.progress).start()
 
     def join_group(self, group: Any) -> None:
         if group is not None:
@@ -161,7 +161,7 @@ class Observer:
         progress.steps = step
         progress.thread = get_ident()
         if self.sampler is None:
-            self.sampler = load("samples").Sampler(self)
+            self.sampler = load("observer.samples").Sampler(self)
         next_visit = self.sampler.visit(optimizer, step, has_closure)
         self.next_visit = 0 if may_nest else next_visit
 
@@ -244,7 +244,9 @@ def attach(torch: Any) -> None:
 def record_collectives(observer: Observer, groups: Any) -> None:
     """Turns Flight Recorder on just before a group is made, so that the program's choice wins."""
     create = groups._new_process_group_helper
-    turn_on = observer.guarded(lambda: load("collectives").turn_recorder_on(observer.torch))
+    turn_on = observer.guarded(
+        lambda: load("observer.collectives").turn_recorder_on(observer.torch)
+    )
 
     def create_group(*arguments: Any, **keywords: Any) -> Any:
         turn_on()

@@ -8,7 +8,8 @@ import os
 import sys
 from time import monotonic, thread_time
 
-from . import allocate_lock, channel, hooks, place, report_failure, start_new_thread
+from .. import allocate_lock, channel, report_failure, start_new_thread
+from . import hooks, place
 from .collectives import Counters, FlightRecorder
 from .threads import current_frames, without_gc
 from .waiting import WaitingTime

@@ -14,8 +14,8 @@ from typing import Any
 import torch
 from transformers.trainer import Trainer
 
-from . import NewCheckpoint
-from ._trainer_files import STATE_FILE
+from muster import NewCheckpoint
+from muster._trainer_files import STATE_FILE
 
 # With Adam, the copy needs three times as much memory.
 _MAX_MODEL_BYTES = 128 << 20

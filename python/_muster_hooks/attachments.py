@@ -1,0 +1,88 @@
+"""Attaches the hooks of a library once the program has imported it.
+
+This file runs in every observed Python, so it only waits for those imports.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from . import load, report_failure
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_LIGHTNING_LOGGING = "trainer.connectors.logger_connector.logger_connector"
+_LIGHTNING_DEVICES = "trainer.connectors.accelerator_connector"
+# For each module of a library, the module of this package whose `attach` is called with it.
+ATTACHMENTS = {
+    "torch": "observer.hooks",
+    "transformers.trainer_callback": "observer.trainer",
+    f"lightning.pytorch.{_LIGHTNING_LOGGING}": "observer.lightning",
+    f"pytorch_lightning.{_LIGHTNING_LOGGING}": "observer.lightning",
+    f"lightning.pytorch.{_LIGHTNING_DEVICES}": "lightning_ranks",
+    f"pytorch_lightning.{_LIGHTNING_DEVICES}": "lightning_ranks",
+    "lightning.fabric.connector": "lightning_ranks",
+    "lightning_fabric.connector": "lightning_ranks",
+    "deepspeed.comm.comm": "deepspeed_port",
+    "keras.src.callbacks": "observer.keras",
+    "tf_keras.src.callbacks": "observer.keras",
+}
+
+if os.environ.get("MUSTER_AUTO_RESUME") == "1":
+    ATTACHMENTS.update(
+        {
+            "transformers.trainer": "auto_resume.trainer",
+            "lightning.pytorch.trainer.trainer": "auto_resume.lightning",
+            "pytorch_lightning.trainer.trainer": "auto_resume.lightning",
+        }
+    )
+
+
+def _attach(library: str) -> None:
+    try:
+        load(ATTACHMENTS[library]).attach(sys.modules[library])
+    except Exception as error:
+        report_failure(library, error)
+
+
+class _Finder:
+    """Lets the other finders find a library, and attaches to it once it has been imported."""
+
+    def __init__(self) -> None:
+        self._is_searching = False
+
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
+        # Another finder may delegate to all finders in the same way.
+        if name not in ATTACHMENTS or self._is_searching or name in sys.modules:
+            return None
+        self._is_searching = True
+        try:
+            finders = [finder for finder in sys.meta_path if hasattr(finder, "find_spec")]
+            spec = next(filter(None, (it.find_spec(name, path, target) for it in finders)), None)
+        finally:
+            self._is_searching = False
+
+        # A loader with a name belongs to this module alone.
+        loader: Any = getattr(spec, "loader", None)
+        if getattr(loader, "name", None) != name or not hasattr(loader, "__dict__"):
+            return spec
+        execute = loader.exec_module
+
+        def exec_module(module: Any) -> None:
+            vars(loader).pop("exec_module", None)
+            execute(module)
+            _attach(name)
+
+        loader.exec_module = exec_module
+        return spec
+
+
+def start() -> None:
+    # A fork of a warm-start server has its libraries already.
+    for library in ATTACHMENTS:
+        if library in sys.modules:
+            _attach(library)
+    sys.meta_path.insert(0, _Finder())
