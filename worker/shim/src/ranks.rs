@@ -39,6 +39,8 @@ const OBSERVATION_DELAY: Millis = Millis(100);
 #[derive(Debug, Clone)]
 struct Member {
     process: Process,
+    /// When it was first seen, since boot.
+    found_at: Millis,
     /// The position that its launcher gave it.
     position: Option<Position>,
     is_in_torch_group: bool,
@@ -59,6 +61,7 @@ impl Member {
     fn new(process: Process) -> Self {
         Self {
             process,
+            found_at: clock::since_boot(),
             position: None,
             is_in_torch_group: false,
             is_launcher: false,
@@ -207,7 +210,9 @@ impl Ranks {
     /// Updates what is known about a process. It may have executed another program, or joined a
     /// process group, since the last time.
     fn examine(&mut self, process: Process) {
-        let mut member = self.member(&process).cloned().unwrap_or_else(|| Member::new(process));
+        let known = self.member(&process).cloned();
+        let is_new = known.is_none();
+        let mut member = known.unwrap_or_else(|| Member::new(process));
         let was_rank = member.is_rank();
         let parent = self.members.get(&process.parent);
         // The helpers of a rank inherit variables that it has set for itself.
@@ -227,27 +232,34 @@ impl Ranks {
             member.may_be_worker &= member.position.is_none() && !is_wrapped;
         }
 
-        let has_position = member.position.is_some();
-        self.members.insert(process.pid.as_raw_pid(), member);
-        if is_rank || self.watch.as_ref().map_or(0, ExitWatch::count) < MAX_WATCHED_OTHERS {
+        // Between its fork and its exec, a rank still has the variables of its launcher. So only
+        // the next scan can tell that a new child of a program is not a rank.
+        let is_undecided = is_new && launcher.is_some_and(|it| !inspection::is_shell(&it.process));
+        let has_room = self.watch.as_ref().map_or(0, ExitWatch::count) < MAX_WATCHED_OTHERS;
+        self.members.insert(process.pid.as_raw_pid(), member.clone());
+        if is_rank || (has_room && !is_undecided) {
             self.watch(process);
         }
         if is_rank && !was_rank {
-            self.add_rank(&process, has_position);
+            self.add_rank(&member);
         }
     }
 
-    fn add_rank(&mut self, rank: &Process, has_position: bool) {
-        // The launcher has recovered by itself, or a script has gone on to its next training.
+    fn add_rank(&mut self, member: &Member) {
+        let rank = &member.process;
+        // The launcher has recovered by itself, or a script has gone on to its next training. A
+        // process that was known before the failure shows neither, however young it is.
         let started = processes::ticks_to_duration(rank.started).as_millis();
-        self.first_failure
-            .take_if(|failure| started + u128::from(OBSERVATION_DELAY.0) >= failure.at.0.into());
+        self.first_failure.take_if(|failure| {
+            member.found_at >= failure.at
+                && started + u128::from(OBSERVATION_DELAY.0) >= failure.at.0.into()
+        });
 
         if let Some(parent) = self.members.get_mut(&rank.parent)
             && !inspection::is_shell(&parent.process)
         {
             parent.is_launcher = true;
-            parent.may_be_worker &= !has_position;
+            parent.may_be_worker &= member.position.is_none();
             let launcher = parent.process;
             self.watch(launcher);
             if let Some(watch) = &mut self.watch {
