@@ -4,6 +4,7 @@
 mod compare;
 mod dist;
 mod features;
+mod git;
 mod layers;
 mod proto;
 mod released;

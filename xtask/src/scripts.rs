@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::Findings;
+use crate::git::git;
 
 const UNCHECKED: &str = include_str!("../scripts/unchecked.txt");
 pub(crate) const PYTEST: &str = "pytest -q -p no:cacheprovider";
@@ -146,17 +147,8 @@ fn type_errors(report: &str) -> Findings {
 
 /// Returns the matching files, including those that are not committed yet.
 fn checked_files(root: &Path, patterns: &[&str]) -> Result<Vec<String>, String> {
-    let output = Command::new("git")
-        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard", "--"])
-        .args(patterns)
-        .current_dir(root)
-        .output()
-        .map_err(|error| format!("cannot run git: {error}"))?;
-    if !output.status.success() {
-        return Err(format!("git ls-files: {}", String::from_utf8_lossy(&output.stderr)));
-    }
-
-    Ok(String::from_utf8_lossy(&output.stdout)
+    let list = ["ls-files", "-z", "--cached", "--others", "--exclude-standard", "--"];
+    Ok(git(root, &[&list, patterns].concat())?
         .split_terminator('\0')
         .filter(|file| !is_unchecked(file) && root.join(file).exists())
         .map(str::to_owned)

@@ -110,7 +110,6 @@ fn deadlocked(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
 }
 
 fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
-    let is_loading = |it: &Process<'_>| it.signals.place.as_ref().is_some_and(|it| it.is_loading);
     // Before two steps, nothing tells how long a rank may wait, for example for a compiler.
     let has_trained = ranks.running().any(|it| it.signals.steps >= 2 || is_loading(it));
     // While any rank waits in a recorded operation, the ranks are known to have connected.
@@ -130,11 +129,7 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
     let is_long_enough = if has_trained {
         since_step >= stall_limit(gang, ranks) && resting(IDLE_DELAY)? >= limit(gang, MIN_STALL)
     } else {
-        // NCCL may keep a core busy while it connects.
-        let rest = |it: &Process<'_>| {
-            if is_connecting(it) { it.signals.still_for } else { rest_time(it, IDLE_DELAY) }
-        };
-        ranks.running().map(rest).min()? >= MIN_IDLE_START
+        idle_time_of_start(ranks, is_connecting)? >= MIN_IDLE_START
     };
     // The `send` of a pipeline's stage is also unfinished while its GPU still computes.
     let may_be_slow_stage = ranks.all.iter().all(|process| process.signals.waits_on_device())
@@ -158,23 +153,7 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
         }
     }));
     let suspect = groups.first().filter(|(fact, _)| fact.is_suspect).map(|(_, all)| all[0]);
-    let advice = match suspect {
-        Some(process) if process.has_ended() => "Every rank must make the same number of steps.",
-        Some(process) if is_loading(&process) => {
-            "Its DataLoader returns no batch: check the storage, or try `num_workers=0`."
-        }
-        Some(process) if process.is_waiting() => {
-            "An earlier kernel does not end. CUDA_LAUNCH_BLOCKING=1 shows its line."
-        }
-        None if ranks.running().any(|process| process.signals.waits_on_device()) => {
-            "All ranks wait for their GPUs: check the network, and the order of the calls. For a \
-             kernel that does not end, CUDA_LAUNCH_BLOCKING=1 shows the rank and the line."
-        }
-        None if is_any_waiting => {
-            "All ranks wait in collectives: check the network, and the order of the calls."
-        }
-        _ => "Check what that line waits for, such as another rank, a lock, a file or a server.",
-    };
+    let advice = advice_on_stall(ranks, suspect.as_ref(), is_any_waiting);
     let summary = if has_trained {
         format!("no rank has made a step for {}, and none works", duration(since_step))
     } else {
@@ -190,6 +169,46 @@ fn stalled(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Stuck> {
     // A restart needs proof, and a rank may have worked until it was first seen to be idle.
     let duration = since_step.min(resting(Millis(0))?);
     Some(Stuck { finding, duration: (has_trained && !may_be_slow_stage).then_some(duration) })
+}
+
+fn is_loading(process: &Process<'_>) -> bool {
+    process.signals.place.as_ref().is_some_and(|place| place.is_loading)
+}
+
+/// Returns for how long no rank has worked, before the training has begun.
+fn idle_time_of_start(
+    ranks: &Ranks<'_>,
+    is_connecting: impl Fn(&Process<'_>) -> bool,
+) -> Option<Millis> {
+    // NCCL may keep a core busy while it connects.
+    let rest = |it: &Process<'_>| {
+        if is_connecting(it) { it.signals.still_for } else { rest_time(it, IDLE_DELAY) }
+    };
+    ranks.running().map(rest).min()
+}
+
+fn advice_on_stall(
+    ranks: &Ranks<'_>,
+    suspect: Option<&Process<'_>>,
+    is_any_waiting: bool,
+) -> &'static str {
+    match suspect {
+        Some(process) if process.has_ended() => "Every rank must make the same number of steps.",
+        Some(process) if is_loading(process) => {
+            "Its DataLoader returns no batch: check the storage, or try `num_workers=0`."
+        }
+        Some(process) if process.is_waiting() => {
+            "An earlier kernel does not end. CUDA_LAUNCH_BLOCKING=1 shows its line."
+        }
+        None if ranks.running().any(|process| process.signals.waits_on_device()) => {
+            "All ranks wait for their GPUs: check the network, and the order of the calls. For a \
+             kernel that does not end, CUDA_LAUNCH_BLOCKING=1 shows the rank and the line."
+        }
+        None if is_any_waiting => {
+            "All ranks wait in collectives: check the network, and the order of the calls."
+        }
+        _ => "Check what that line waits for, such as another rank, a lock, a file or a server.",
+    }
 }
 
 /// Returns for how long a process has done no work, if its shim has noticed that `delay` later.

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use crate::git::git;
+
 /// A new clone cannot tell which commits were submitted together, so a change is taken to be the
 /// commits of this period before the last one.
 const CHANGE_PERIOD_SECONDS: u64 = 6 * 60 * 60;
@@ -38,16 +40,6 @@ impl Change {
             commit_count: number(root, &["rev-list", "--count", "HEAD"])?,
         })
     }
-}
-
-fn git(root: &Path, arguments: &[&str]) -> Result<String, String> {
-    let output = crate::command("git").args(arguments).current_dir(root).output();
-    let output = output.map_err(|error| format!("cannot run git: {error}"))?;
-    if !output.status.success() {
-        let reason = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("git {}: {}", arguments.join(" "), reason.trim()));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn number(root: &Path, arguments: &[&str]) -> Result<u64, String> {
