@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
@@ -290,15 +291,20 @@ def test_the_start_of_a_queued_collective_is_progress():
 
 def test_a_collective_of_autograds_thread_has_the_line_of_the_backward_pass():
     calls = BackwardCalls()
-    recorder = recorder_with([entry("all_reduce", "scheduled", frames=[])], calls)
-    calls.note(sys._getframe())
-    assert recorder.waits()["groups"][0]["unfinished"]["place"] is None
 
-    engine = {"sys": sys, "calls": calls}
-    source = "def _engine_run_backward(): calls.note(sys._getframe())"
-    exec(compile(source, "/env/site-packages/torch/autograd/graph.py", "exec"), engine)
-    exec(compile("\n_engine_run_backward()", "/project/train.py", "exec"), engine)
-    assert recorder.waits()["groups"][0]["unfinished"]["place"]["line"] == "train.py:2"
+    def backward_at(line):
+        source = "\n" * (line - 1) + "calls.note(sys._getframe())"
+        exec(compile(source, "/project/train.py", "exec"), {"sys": sys, "calls": calls})
+        return time.time_ns()
+
+    def place_at(issued):
+        queued = entry("all_reduce", "scheduled", frames=[], time_created_ns=issued)
+        return recorder_with([queued], calls).waits()["groups"][0]["unfinished"]["place"]
+
+    before = time.time_ns() - 1
+    first, second = backward_at(2), backward_at(7)
+    assert place_at(before) is None
+    assert [place_at(it)["line"] for it in (first, second)] == ["train.py:2", "train.py:7"]
 
 
 def test_only_a_blocking_transfer_names_its_peer():

@@ -181,7 +181,7 @@ class FlightRecorder:
         lines = python_lines(entry)
         # On a GPU, autograd runs in a thread of its own, which has no frame of the program.
         if not lines or entry.get("thread_name", "").startswith("pt_autograd"):
-            return self._backward_calls.describe()
+            return self._backward_calls.describe(entry["time_created_ns"])
         return place.describe_lines(lines)
 
     def _describe_transfer(self, entry: Entry) -> dict[str, Any]:

@@ -237,8 +237,26 @@ def attach(torch: Any) -> None:
         join(group)
 
     groups._update_default_pg = update_default_group
+    record_backward_calls(observer)
     if version < RECORDING_TORCH:
         record_collectives(observer, groups)
+
+
+def record_backward_calls(observer: Observer) -> None:
+    """Notes the line of each backward pass, which the collectives of autograd's threads lack."""
+    autograd, cuda = observer.torch.autograd, observer.torch.cuda
+    # This returns before the pass begins, so the hook is in none of the program's stacks.
+    prepare = autograd._make_grads
+    note = observer.guarded(lambda frame: observer.backward_calls.note(frame))
+
+    def make_gradients(*arguments: Any, **keywords: Any) -> Any:
+        # On a CPU, the pass runs in the thread that calls it.
+        if observer.group is not None and cuda.is_initialized():
+            note(sys._getframe(1))
+        return prepare(*arguments, **keywords)
+
+    exclude_from_compiler(observer.torch, make_gradients)
+    autograd._make_grads = make_gradients
 
 
 def record_collectives(observer: Observer, groups: Any) -> None:

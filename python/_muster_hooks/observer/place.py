@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections import deque
+from time import time_ns
 
 from .. import FOLDER
 
@@ -21,7 +23,8 @@ DECORATORS = ("wrapper", "wrapped", "wrapped_func", "inner", "decorate_context",
 WAITING_FILES = ("/torch/distributed/", "/torch/autograd/", "/torch/nn/parallel/")
 # The files that call a process group, for the program and for the constructor of DDP.
 DISTRIBUTED_FILES = ("/torch/distributed/distributed_c10d.py", "/torch/distributed/utils.py")
-MAX_BACKWARD_LINES = 3
+# The host can be this many backward passes ahead of a collective that does not end.
+KEPT_BACKWARD_CALLS = 1024
 
 
 def is_users(file: str) -> bool:
@@ -52,10 +55,11 @@ def is_launching(innermost: FrameType) -> bool:
 
 def describe(innermost: FrameType) -> dict[str, Any]:
     """Returns a `muster_health::Place`."""
-    frames = stack_of(innermost)
-    return describe_lines(
-        [(it.f_code.co_filename, it.f_lineno, it.f_code.co_name) for it in frames]
-    )
+    return describe_lines(lines_of(innermost))
+
+
+def lines_of(innermost: FrameType) -> list[Line]:
+    return [(it.f_code.co_filename, it.f_lineno, it.f_code.co_name) for it in stack_of(innermost)]
 
 
 def describe_lines(stack: list[Line]) -> dict[str, Any]:
@@ -81,23 +85,22 @@ def describe_lines(stack: list[Line]) -> dict[str, Any]:
 
 
 class BackwardCalls:
-    """The lines from which the training thread has been seen to run a backward pass."""
+    """The latest backward passes, each with its start and the stack that has called it."""
 
     def __init__(self) -> None:
-        self._places: dict[str, dict[str, Any]] = {}
+        self._calls: deque[tuple[int, list[Line]]] = deque(maxlen=KEPT_BACKWARD_CALLS)
 
-    def note(self, innermost: FrameType | None) -> None:
-        """Records the line of a thread, if it is waiting for autograd's threads."""
-        if innermost is None or len(self._places) >= MAX_BACKWARD_LINES:
+    def note(self, innermost: FrameType) -> None:
+        """Records that a backward pass begins, unless autograd's own thread runs it."""
+        stack = lines_of(innermost)
+        if stack[-1][0].endswith("/torch/autograd/function.py"):
             return
-        code = innermost.f_code
-        if "/torch/autograd/" in code.co_filename and code.co_name == "_engine_run_backward":
-            found = describe(innermost)
-            self._places[found["line"]] = found
+        # A training repeats one stack, so its entries share it.
+        if self._calls and self._calls[-1][1] == stack:
+            stack = self._calls[-1][1]
+        self._calls.append((time_ns(), stack))
 
-    def describe(self) -> dict[str, Any] | None:
-        """Returns a `muster_health::Place` for an operation that a backward pass has issued."""
-        places = dict(self._places)
-        if not places:
-            return None
-        return {**next(iter(places.values())), "line": " or ".join(places)}
+    def describe(self, issued_ns: int) -> dict[str, Any] | None:
+        """Returns a `muster_health::Place` for the pass that has issued an operation at a time."""
+        earlier = [stack for started, stack in self._calls.copy() if started <= issued_ns]
+        return describe_lines(earlier[-1]) if earlier else None

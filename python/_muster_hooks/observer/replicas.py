@@ -9,7 +9,6 @@ from collections import UserDict
 
 from .hooks import exclude_from_compiler
 from .snapshots import Snapshot
-from .threads import current_frames
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -56,9 +55,6 @@ class ReplicaSample:
 
     def _watch_gradient(self, index: int, parameter: Any) -> None:
         def record(gradient: Any) -> None:
-            # The reporter's thread can miss a short backward pass.
-            observer = self._observer
-            observer.backward_calls.note(current_frames().get(observer.progress.thread))
             if index not in self._gradients:
                 self._gradients[index] = Snapshot(self._observer.torch)
                 self._gradients[index].add(gradient)

@@ -129,7 +129,6 @@ class Reporter:
         counters = self._recorder.counters() if self._recorder else Counters()
         frame = self._frame()
         now = monotonic()
-        self._observer.backward_calls.note(frame)
 
         # With gloo, the counters alone mislead, because collectives finish out of order.
         is_blocked = frame is not None and place.may_wait_for_collective(frame)
