@@ -267,3 +267,30 @@ fn the_simulation_passes_its_own_checks() {
         node.torch.torchrun("check", &[&script_path("gpus/check.py")]).ok();
     }
 }
+
+#[test]
+#[ignore = "long: imports torch eight times"]
+fn the_gpu_test_names_a_difference_from_the_simulation_and_still_succeeds() {
+    let Some(node) = Node::up(Torch::Newest) else { return };
+    let mut command = node.instance.command(&["doctor", "--gpu-test", "--standby-timeout=0"]);
+    command.arg("--python").arg(node.torch.python());
+    let mut variables = node.torch.variables("doctor");
+    variables.push((MARKER_ENV_VAR, node.instance.data().display().to_string()));
+    // These GPUs let a waiting thread sleep.
+    variables.push(("SIMGPU_SPIN_PERCENT", "0".into()));
+    command.args(variables.iter().map(|(name, value)| format!("--env={name}={value}")));
+    let printed = Outcome::of(command.current_dir(&node.project).output().unwrap()).ok();
+
+    let report = fs::read(node.project.path().join("muster-gpu-test.json")).unwrap();
+    let report: Value = serde_json::from_slice(&report).unwrap();
+    let checks = report["simulation"].as_array().unwrap();
+    let different = checks.iter().filter(|check| check["result"] != "Same");
+    assert_eq!(Vec::from_iter(different.map(|it| &it["check"])), ["waiting"], "{report:#}");
+    assert_eq!(checks.len(), 11);
+    assert!(printed.stderr.contains("is tested, in: waiting."), "{printed:#?}");
+
+    let summary = report["summary"].as_str().unwrap();
+    assert!(printed.stderr.contains(summary) && summary.contains("weights Passed"), "{summary}");
+    let name = report["nodes"].as_object().unwrap().keys().next().unwrap();
+    assert!(!summary.split([' ', ',', '\n']).any(|word| word == name), "{summary}");
+}

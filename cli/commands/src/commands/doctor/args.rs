@@ -64,7 +64,7 @@ pub(crate) struct GpuTestOptions {
     /// Where to write the report.
     #[arg(long, value_name = "FILE", default_value = "muster-gpu-test.json")]
     pub(crate) report: PathBuf,
-    /// How long each of the two jobs may take, including its wait and the installation of PyTorch.
+    /// How long each job of the test may take, including its wait and the installation of PyTorch.
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration::seconds)]
     pub(crate) timeout: Duration,
     /// How long to wait for standbys before the kill. Without them, the restart is cold.

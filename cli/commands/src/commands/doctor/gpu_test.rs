@@ -1,11 +1,13 @@
-//! `muster doctor --gpu-test`: trains twice through Muster, once with a kill, and reports what that
-//! has shown.
+//! `muster doctor --gpu-test`: trains twice through Muster, once with a kill, compares the GPUs
+//! with their simulation, and reports what that has shown.
 
+mod comparison;
 mod job;
 mod layout;
 mod records;
 mod report;
 mod steps;
+mod summary;
 mod training;
 
 use std::process::ExitCode;
@@ -14,7 +16,7 @@ use self::job::{Ending, Role, Run, Runner};
 use self::layout::Layout;
 use self::report::Report;
 use self::steps::Status;
-use super::args::GpuTestOptions;
+use super::args::{Backend, GpuTestOptions};
 use crate::args::{Format, Global};
 use crate::cluster::nodes;
 use crate::connect::Reconnect;
@@ -48,18 +50,26 @@ pub(super) async fn run(
     let namespace = &global.namespace;
     let runner = Runner { client: &client, namespace, options, training, interrupts };
     let reference = runner.run(Role::Reference).await?;
+    // The results of the reference are worth a report, even if a later job cannot be submitted.
+    let run_next = async |role| {
+        runner.run(role).await.unwrap_or_else(|failure| Run::failed(failure.to_string()))
+    };
     let mut disturbed = None;
     if reference.ending == Ending::Succeeded {
-        // The results of the reference are worth a report.
-        let run = runner.run(Role::Disturbed).await;
-        disturbed = Some(run.unwrap_or_else(|failure| Run::failed(failure.to_string())));
+        disturbed = Some(run_next(Role::Disturbed).await);
+    }
+    let mut comparison = None;
+    let may_go_on = disturbed.as_ref().is_some_and(|run| run.ending != Ending::Interrupted);
+    if may_go_on && layout.backend == Backend::Nccl {
+        comparison = Some(run_next(Role::Comparing).await);
     }
 
-    let was_interrupted = disturbed.as_ref().unwrap_or(&reference).ending == Ending::Interrupted;
-    let report = Report::new(&client, layout, reference, disturbed).await;
+    let last = comparison.as_ref().or(disturbed.as_ref()).unwrap_or(&reference);
+    let was_interrupted = last.ending == Ending::Interrupted;
+    let report = Report::new(&client, layout, reference, disturbed, comparison).await;
     report.print(options, format)?;
     report.write(options)?;
-    print_message(format!("{}; the report is in {}", report.summary(), options.report.display()));
+    print_message(format!("{}; the report is in {}", report.counts(), options.report.display()));
 
     if was_interrupted {
         return Ok(ExitCode::from(EXIT_INTERRUPTED));

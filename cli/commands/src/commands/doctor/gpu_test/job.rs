@@ -8,11 +8,13 @@ use muster_client::{Client, GangStage, JobPhase, JobPhases, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_model::ObjectMeta;
 use muster_model::annotations::WARM;
+use muster_model::finding::Finding;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::records::{Output, Record};
+use super::training::COMPARISON;
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::cluster::objects;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
@@ -20,6 +22,7 @@ use crate::commands::doctor::args::GpuTestOptions;
 use crate::exit::{EXIT_INTERRUPTED, Failure};
 use crate::files::Manifest;
 use crate::interrupts::Interrupts;
+use crate::jobs::findings;
 use crate::jobs::follow::status_line;
 use crate::jobs::next_restart::NextRestart;
 use crate::output::{StatusBar, elapsed, print_message};
@@ -34,6 +37,8 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 const TTL_SECONDS: u64 = 3600;
 /// The script kills its last rank when this file appears.
 const KILL_FILE: &str = "kill-request";
+/// How long a deadlock may go without a finding. A deadlock takes 20 seconds, and a stall 60.
+const FINDING_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
@@ -41,12 +46,16 @@ pub(super) enum Role {
     Reference,
     /// Saves a checkpoint, and has a rank killed.
     Disturbed,
+    /// Compares the GPUs with their simulation, and ends in a deadlock.
+    Comparing,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) enum Ending {
     Succeeded,
     Failed(String),
+    /// The job has hung, as its script intends.
+    Stuck,
     /// The user pressed Ctrl-C.
     Interrupted,
 }
@@ -59,13 +68,20 @@ pub(super) struct Run {
     /// Why the job had no standbys when its rank was killed.
     pub(super) cold_reason: Option<String>,
     pub(super) events: Vec<String>,
+    pub(super) findings: Vec<Finding>,
     #[serde(flatten)]
     pub(super) output: Output,
 }
 
 impl Run {
     pub(super) fn new(ending: Ending) -> Self {
-        Self { ending, cold_reason: None, events: Vec::new(), output: Output::default() }
+        Self {
+            ending,
+            cold_reason: None,
+            events: Vec::new(),
+            findings: Vec::new(),
+            output: Output::default(),
+        }
     }
 
     pub(super) fn failed(reason: String) -> Self {
@@ -143,11 +159,15 @@ impl Runner<'_> {
         match role {
             Role::Reference => training.name.push_str("-reference"),
             Role::Disturbed => training.command.push(KILL_FILE.to_owned()),
+            Role::Comparing => {
+                training.name.push_str("-comparison");
+                training.command = COMPARISON.command(&[]);
+            }
         }
 
         let mut job = training.manifest();
         job["spec"]["runPolicy"]["ttlSecondsAfterFinished"] = TTL_SECONDS.into();
-        if role == Role::Reference {
+        if role != Role::Disturbed {
             let worker = &mut job["spec"]["pytorchReplicaSpecs"]["Worker"];
             worker["restartPolicy"] = "Never".into();
             worker["template"].set_annotation(WARM, "false");
@@ -165,6 +185,10 @@ impl Runner<'_> {
         let created = reply.applied.into_iter().find_map(|applied| applied.r#ref);
         created.ok_or_else(|| refused(&manifest, &reply.refused))
     }
+}
+
+fn has_hang_finding(summary: &api::JobSummary) -> bool {
+    findings::all(summary).iter().any(|shown| shown.finding.kind.is_hang())
 }
 
 /// A job that has been submitted.
@@ -197,9 +221,12 @@ impl<'a> Job<'a> {
         let mut stage = match role {
             Role::Reference => "training without a fault",
             Role::Disturbed => "training up to a checkpoint",
+            Role::Comparing => "comparing the GPUs with their simulation",
         };
 
         let mut needs_kill = role == Role::Disturbed;
+        let mut may_deadlock = role == Role::Comparing;
+        let mut deadlocked_at: Option<Instant> = None;
         loop {
             let summary = self.get().await?.summary.unwrap_or_default();
             match (summary.phase(), summary.gang_stage()) {
@@ -208,6 +235,17 @@ impl<'a> Job<'a> {
                 }
                 (Some(JobPhase::Failed), Some(GangStage::Released)) => {
                     return Ok(Ending::Failed(summary.detail));
+                }
+                _ if role == Role::Comparing && has_hang_finding(&summary) => {
+                    return Ok(Ending::Stuck);
+                }
+                _ if deadlocked_at.is_some_and(|at| at.elapsed() >= FINDING_TIMEOUT) => {
+                    return Ok(Ending::Stuck);
+                }
+                (_, Some(GangStage::Running)) if may_deadlock && self.is_waiting().await => {
+                    may_deadlock = false;
+                    deadlocked_at = Some(Instant::now());
+                    stage = "waiting for the finding about a deadlock";
                 }
                 (_, Some(GangStage::Running)) if needs_kill && self.is_waiting().await => {
                     self.wait_for_standbys(options.standby_timeout).await?;
@@ -221,7 +259,7 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Whether the script waits for the kill. Logs that cannot be read are tried again.
+    /// Whether the script waits for the kill or a finding. Unreadable logs are tried again.
     async fn is_waiting(&self) -> bool {
         let mut output = Output::default();
         let _ = self.read_logs(0, &mut output).await;
@@ -269,9 +307,10 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Adds the job's output and events to `run`.
+    /// Adds the job's output, findings and events to `run`.
     async fn read(&self, run: &mut Run) -> Result<(), Failure> {
         let summary = self.get().await?.summary.unwrap_or_default();
+        run.findings = findings::all(&summary).into_iter().map(|shown| shown.finding).collect();
         if summary.started_ms > 0 {
             for generation in 1..=summary.generation {
                 self.read_logs(generation, &mut run.output).await?;

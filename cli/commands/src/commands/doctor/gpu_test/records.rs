@@ -18,6 +18,8 @@ pub(super) enum Record {
     Killed { rank: usize, step: u64, checkpoint: u64, time: f64 },
     Resumed { rank: usize, step: u64, time: f64 },
     Finished { rank: usize, weights: String },
+    Connected { rank: usize },
+    Checked { rank: usize, check: String, holds: bool },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

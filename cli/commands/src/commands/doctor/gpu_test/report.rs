@@ -11,9 +11,11 @@ use muster_model::{MetaField, NodeFaultKind, ObjectMeta, StatusConditions};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::comparison::{Agreement, Comparison, compare};
 use super::job::Run;
 use super::layout::Layout;
-use super::steps::{Status, Step, judge};
+use super::steps::{RESTART, Status, Step, judge};
+use super::summary;
 use crate::args::Format;
 use crate::cluster::objects;
 use crate::commands::doctor::args::GpuTestOptions;
@@ -32,10 +34,14 @@ pub(super) struct Report {
     time: String,
     layout: Layout,
     steps: Vec<Step>,
+    simulation: Vec<Comparison>,
+    /// The results as Markdown, without names.
+    summary: String,
     /// The hardware of the nodes, or null for those that the user may not read.
     nodes: BTreeMap<String, Option<Value>>,
     reference: Run,
     disturbed: Option<Run>,
+    comparison: Option<Run>,
 }
 
 impl Report {
@@ -44,6 +50,7 @@ impl Report {
         layout: Layout,
         reference: Run,
         disturbed: Option<Run>,
+        comparison: Option<Run>,
     ) -> Self {
         let mut nodes = BTreeMap::new();
         let runs = std::iter::once(&reference).chain(&disturbed);
@@ -55,19 +62,26 @@ impl Report {
 
         let steps = judge(&layout, &reference, disturbed.as_ref());
         let worst = steps.iter().map(|step| step.verdict.status).max();
+        let restart = steps.iter().find(|step| step.name == RESTART);
+        let restart = restart.map_or(Status::NotProven, |step| step.verdict.status);
+        let simulation = compare(&layout, restart, comparison.as_ref());
         Self {
             status: worst.unwrap_or(Status::NotProven),
             muster: env!("CARGO_PKG_VERSION"),
             time: format!("{:.0}", jiff::Timestamp::now()),
+            summary: summary::render(&layout, &reference, &steps, &simulation),
             layout,
             steps,
+            simulation,
             nodes,
             reference,
             disturbed,
+            comparison,
         }
     }
 
-    pub(super) fn summary(&self) -> String {
+    /// Counts the steps by their status.
+    pub(super) fn counts(&self) -> String {
         let count = |status| self.steps.iter().filter(|step| step.verdict.status == status).count();
         format!(
             "{} passed, {} not proven, {} failed",
@@ -88,10 +102,29 @@ impl Report {
                 };
                 let header = vec!["STEP", "STATUS", "MESSAGE"];
                 print_rows(&TextTable { header, rows: self.steps.iter().map(row).collect() });
+                print_message(format!(
+                    "\nThis summary has no names, so you can paste it into an issue:\n\n{}\n",
+                    self.summary
+                ));
+                self.print_differences();
                 self.print_faults();
             }
         }
         Ok(())
+    }
+
+    /// Warns about the checks in which the GPUs differ from their simulation.
+    fn print_differences(&self) {
+        let different = self.simulation.iter().filter(|it| it.result == Agreement::Different);
+        let checks: Vec<&str> = different.map(|it| it.check).collect();
+        if !checks.is_empty() {
+            print_message(format!(
+                "warning: these GPUs differ from the simulation on which Muster is tested, in: {}. \
+                 Please report the summary. `muster run --no-observe` turns off the code that \
+                 relies on the simulation",
+                checks.join(", ")
+            ));
+        }
     }
 
     /// The steps can pass on the healthy cards of a node that has a fault.

@@ -9,6 +9,9 @@ use super::layout::Layout;
 use super::records::{Record, Start};
 use crate::commands::doctor::args::Backend;
 
+/// The name of the step that restarts the gang.
+pub(super) const RESTART: &str = "restart";
+
 /// The worst comes last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) enum Status {
@@ -59,7 +62,7 @@ pub(super) fn judge(layout: &Layout, reference: &Run, disturbed: Option<&Run>) -
         ("training", training(layout, reference)),
         ("transport", after(Some(reference), &|run| transport(layout, run))),
         ("isolation", after(Some(reference), &|run| isolation(layout, run, disturbed))),
-        ("restart", restart),
+        (RESTART, restart),
         ("warm-start", after(disturbed, &|run| warm_start(layout, run))),
         ("checkpoint", after(disturbed, &|run| checkpoint(layout, run))),
         ("weights", after(disturbed, &|run| weights(layout, reference, run))),
@@ -72,6 +75,7 @@ fn unfinished(run: &Run) -> Option<Verdict> {
     match &run.ending {
         Ending::Succeeded => None,
         Ending::Failed(reason) => Some(failed(reason)),
+        Ending::Stuck => Some(failed("the job has hung")),
         Ending::Interrupted => Some(not_proven("the test was interrupted")),
     }
 }

@@ -1,4 +1,4 @@
-//! Builds the test's training as `muster run` would, and sends its script to the nodes.
+//! Builds the test's training as `muster run` would, and sends its scripts to the nodes.
 
 use std::fs;
 use std::path::Path;
@@ -17,8 +17,29 @@ use crate::commands::doctor::args::{Backend, GpuTestOptions};
 use crate::exit::Failure;
 use crate::output::print_message;
 
-const SCRIPT: &str = include_str!("../../../../../../python/scripts/gpu_training.py");
-const SCRIPT_NAME: &str = "gpu_training.py";
+/// A Python script of the test.
+pub(super) struct Script {
+    pub(super) name: &'static str,
+    pub(super) text: &'static str,
+}
+
+impl Script {
+    /// Returns the command that runs the script.
+    pub(super) fn command(&self, arguments: &[&str]) -> Vec<String> {
+        // Without -u, the C library would buffer NCCL's log and cut its lines.
+        ["python3", "-u", self.name].iter().chain(arguments).map(ToString::to_string).collect()
+    }
+}
+
+const TRAINING: Script = Script {
+    name: "gpu_training.py",
+    text: include_str!("../../../../../../python/scripts/gpu_training.py"),
+};
+pub(super) const COMPARISON: Script = Script {
+    name: "gpu_comparison.py",
+    text: include_str!("../../../../../../python/scripts/gpu_comparison.py"),
+};
+const SCRIPTS: [Script; 2] = [TRAINING, COMPARISON];
 
 /// How much longer than `--timeout` a job may run. This limit frees the GPUs if the command is
 /// killed.
@@ -43,8 +64,9 @@ pub(super) async fn prepare(
     cluster_nodes: &[LabelledNode],
 ) -> Result<TrainingSpec, Failure> {
     let directory = tempfile::tempdir()?;
-    let script = directory.path().join(SCRIPT_NAME);
-    fs::write(&script, SCRIPT)?;
+    for script in SCRIPTS {
+        fs::write(directory.path().join(script.name), script.text)?;
+    }
 
     let is_shared = folder::is_shared(client, &global.namespace, directory.path()).await?;
     let mut known = KnownNames::default();
@@ -65,8 +87,8 @@ pub(super) async fn prepare(
 
     // Even a node that shares the directory gets a copy, because that is deleted with the job.
     let mut files = training.local_packages.stage(directory.path())?;
-    files.insert(SCRIPT_NAME.into(), script);
-    let digest = folder::send_files(client, global, Path::new(SCRIPT_NAME), files).await?;
+    files.extend(SCRIPTS.map(|script| (script.name.into(), directory.path().join(script.name))));
+    let digest = folder::send_files(client, global, Path::new(TRAINING.name), files).await?;
     training.folder = Some(digest);
     Ok(training)
 }
@@ -82,8 +104,7 @@ fn program(options: &GpuTestOptions, layout: &Layout) -> Program {
     let seconds = options.timeout.as_secs().saturating_add(TIME_LIMIT_MARGIN_SECONDS);
     let id = uuid::Uuid::new_v4().to_string();
     Program {
-        // Without -u, the C library would buffer NCCL's log and cut its lines.
-        command: ["python3", "-u", SCRIPT_NAME, backend].map(String::from).to_vec(),
+        command: TRAINING.command(&[backend]),
         name: Some(format!("gpu-test-{id:.8}")),
         nodes: Some(layout.nodes.to_string()),
         nproc_per_node: Some(layout.ranks_per_node.to_string()),
