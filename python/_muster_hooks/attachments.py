@@ -18,7 +18,9 @@ _LIGHTNING_LOGGING = "trainer.connectors.logger_connector.logger_connector"
 _LIGHTNING_DEVICES = "trainer.connectors.accelerator_connector"
 # For each module of a library, the module of this package whose `attach` is called with it.
 ATTACHMENTS = {
+    "shutil": "kernel_cache",
     "torch": "observer.hooks",
+    "torch.distributed.rendezvous": "own_store",
     "transformers.trainer_callback": "observer.trainer",
     f"lightning.pytorch.{_LIGHTNING_LOGGING}": "observer.lightning",
     f"pytorch_lightning.{_LIGHTNING_LOGGING}": "observer.lightning",

@@ -45,7 +45,8 @@ pub(crate) fn smaller_group(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Findin
          docs/guides/launchers.md, or let Muster start the script itself."
     } else {
         "No gradients are exchanged. Call `init_process_group` and wrap the model in \
-         DistributedDataParallel, or use one process, or an array for independent runs."
+         DistributedDataParallel, start one process with --no-torchrun-env, or use an array for \
+         independent runs."
     };
     Some(Finding {
         kind: FindingKind::SmallerGroup,

@@ -1,7 +1,8 @@
 //! Leads `torch.compile` and Triton to the node's cache of compiled kernels.
 //!
 //! Their default folders become links to the cache, where they would otherwise be deleted with the
-//! replica. No variable is set, so a program that names a cache in any way keeps its own.
+//! replica. No variable is set, so a program that names a cache in any way keeps its own. Only
+//! observed jobs get the links, because Python needs the hook `kernel_cache.py` to delete them.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, lchown, symlink};

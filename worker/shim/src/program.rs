@@ -185,10 +185,10 @@ fn locate(
             }
         };
 
-        if let Some(replica) = work_dir.parent() {
-            crate::kernels::link(replica, container, &environment, user.as_ref());
-        }
         if training::is_observed(&launch.spec.role.pod) {
+            if let Some(replica) = work_dir.parent() {
+                crate::kernels::link(replica, container, &environment, user.as_ref());
+            }
             training::precede_sitecustomize(&mut environment, Path::new(&directory));
         }
         if mpi::is_launcher(&launch.spec) {

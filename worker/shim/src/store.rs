@@ -142,7 +142,8 @@ impl Store {
         notices
     }
 
-    fn has_accepted(&self) -> bool {
+    /// Whether any process has connected.
+    pub(super) fn has_accepted(&self) -> bool {
         matches!(&self.state, State::Serving(server) if server.stats().accepted > 0)
     }
 

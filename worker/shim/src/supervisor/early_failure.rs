@@ -1,4 +1,4 @@
-//! Explains what Muster has started, if a program of `muster run` fails before its first step.
+//! Explains what Muster has started, if a program of `muster run` seems not to be written for it.
 
 use muster_model::{ExitStatus, Generation, JobOrigin};
 
@@ -20,6 +20,19 @@ impl Supervisor {
                 "the program failed before Muster saw a training step. Muster started {processes} \
                  with torchrun's variables, such as RANK; if the program works without Muster, try \
                  --no-torchrun-env, which starts one process without them"
+            ));
+        }
+    }
+
+    /// Names the option for a program whose processes have succeeded without ever meeting.
+    pub(super) fn explain_separate_processes(&mut self) {
+        if self.launch.spec.role.processes > 1
+            && let Some(processes) = self.default_processes()
+        {
+            self.control.notice(format!(
+                "Muster started {processes} and none of them connected to MASTER_PORT; if the \
+                 program is not written for torchrun, each has done all of its work and written \
+                 the same files, so use --no-torchrun-env, which starts one process"
             ));
         }
     }

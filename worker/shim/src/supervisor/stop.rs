@@ -271,6 +271,7 @@ impl Supervisor {
         self.finish_health();
         let outputs = self.collect_outputs();
         self.execs.finish();
+        let is_store_unused = self.store.as_ref().is_some_and(|store| !store.has_accepted());
         if let Some(store) = self.store.take() {
             store.close();
         }
@@ -281,6 +282,8 @@ impl Supervisor {
         let has_failed = !status.is_success() && !self.shutdown.is_requested();
         if has_failed {
             self.explain_early_failure(&status);
+        } else if is_store_unused && status.is_success() && !self.shutdown.is_requested() {
+            self.explain_separate_processes();
         }
         if let Some(directory) = self.substitute_directory.take()
             && (has_failed || directory.may_have_files())

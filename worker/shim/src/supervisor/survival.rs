@@ -48,9 +48,12 @@ impl Supervisor {
 /// Returns the variables of a training process that differ between generations of the same size.
 fn environment(context: &GenerationContext, spent_generations: u32) -> BTreeMap<String, String> {
     let restarts = context.generation.0.saturating_sub(1 + spent_generations);
+    let port = context.store_port.unwrap_or_default().to_string();
     let variables = [
         ("MASTER_ADDR", context.leader_address.clone()),
-        ("MASTER_PORT", context.store_port.unwrap_or_default().to_string()),
+        ("MASTER_PORT", port.clone()),
+        // The hooks take any other port than this one for the program's own.
+        ("PET_MASTER_PORT", port),
         ("MUSTER_GENERATION", context.generation.to_string()),
         ("TORCHELASTIC_RESTART_COUNT", restarts.to_string()),
     ];
