@@ -29,6 +29,7 @@ mod gpu_trainings;
 mod gpus;
 mod guest;
 mod helm_chart;
+mod hooks;
 mod images;
 mod isolation;
 mod job_scheduling;
