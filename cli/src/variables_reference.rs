@@ -236,6 +236,7 @@ const SECTIONS: [Section; 5] = [
                 "The names of the replica's other variables, from which `muster.init` sees those \
                  that a script has added",
             ),
+            ("MUSTER_THREADS", "`OMP_NUM_THREADS`, if Muster has chosen it"),
             ("MUSTER_AGENT_SOCKET", "The socket through which `muster rsh` reaches the agent"),
             ("MUSTER_LAUNCHER", "In an MPI Launcher: what `muster rsh` knows about it"),
             ("MUSTER_RSH_SEND", "The variables that `muster rsh` sends in place of `mpirun`"),

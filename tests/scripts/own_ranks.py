@@ -33,6 +33,18 @@ if sys.argv[1] == "fabric":
     fabric.launch()
     total = fabric.all_reduce(torch.tensor(fabric.global_rank), reduce_op="sum")
     sys.stdout.write(f"rank {fabric.global_rank} of {fabric.world_size}: {int(total)}\n")
+    threads = f"{os.environ['OMP_NUM_THREADS']} threads, and torch {torch.get_num_threads()}"
+    sys.stdout.write(f"rank {fabric.global_rank} has {threads}\n")
+elif sys.argv[1] == "deadlock":
+    fabric = lightning.Fabric(accelerator="cpu", devices=2)
+    fabric.launch()
+    linear = torch.nn.Linear(1, 1)
+    layer, optimizer = fabric.setup(linear, torch.optim.SGD(linear.parameters(), lr=0.1))
+    for step in range(100):
+        if fabric.global_rank == 1 and step == 20:
+            fabric.barrier()  # deadlock
+        fabric.backward(layer(torch.ones(1) + fabric.global_rank).sum())
+        optimizer.step()
 else:
     model = Model()
     trainer = lightning.Trainer(

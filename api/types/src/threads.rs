@@ -8,6 +8,9 @@ use crate::{ResourceName, RoleSpec, UsageRate};
 /// The number of threads of the run whose checkpoint a new job continues.
 pub const RESUME_THREADS_VARIABLE: &str = "MUSTER_RESUME_THREADS";
 
+/// The value that Muster has given `OMP_NUM_THREADS`. It is missing if the user has set that.
+pub const CHOSEN_THREADS_VARIABLE: &str = "MUSTER_THREADS";
+
 /// What a replica asks for, as far as its threads depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ThreadRequest {

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use muster_tests::{Instance, Outcome, Role, TeamCluster, script_path, skip, until};
+use muster_tests::{Instance, Outcome, Role, TeamCluster, free_port, script_path, skip, until};
+
+use crate::findings::IMAGE;
 
 /// Runs `muster run` with options that are separated by spaces, in a folder of the instance.
 fn run(instance: &Instance, options: &str, command: &[&str]) -> Outcome {
@@ -13,29 +15,47 @@ fn run(instance: &Instance, options: &str, command: &[&str]) -> Outcome {
     Outcome::of(muster.output().expect("muster runs"))
 }
 
+const OWN_RANKS: &str = include_str!("../../scripts/own_ranks.py");
+
+/// Runs [`OWN_RANKS`] in a job that has the name of its kind of training, and returns its output.
+fn start_own_ranks(instance: &Instance, options: &str, kind: &str) -> String {
+    fs::create_dir_all(instance.data().join("project")).unwrap();
+    fs::write(instance.data().join("project/train.py"), OWN_RANKS).unwrap();
+    let packages = TeamCluster::PACKAGES;
+    let options = format!("--name {kind} --image python --packages {packages} {options}");
+    run(instance, &options, &["python", "train.py", kind]).ok().stdout
+}
+
 #[test]
 #[ignore = "long: needs PyTorch and the libraries around it"]
 fn lightning_and_fabric_start_their_own_ranks() {
-    let instance = Instance::up();
-    let script = fs::read_to_string(script_path("own_ranks.py")).unwrap();
-    fs::create_dir(instance.data().join("project")).unwrap();
-    fs::write(instance.data().join("project/train.py"), script).unwrap();
-    let train = |options: &str, kind: &str| {
-        let packages = TeamCluster::PACKAGES;
-        let options = format!("--name {kind} --image python --packages {packages}{options}");
-        run(&instance, &options, &["python", "train.py", kind]).ok().stdout
-    };
+    let instance = Instance::up_with(&["--capacity", "cpu=8"]);
+    let train = |options: &str, kind: &str| start_own_ranks(&instance, options, kind);
 
-    let output = train("", "fabric");
-    for text in ["one device: TorchElasticEnvironment 0", "rank 0 of 2: 1", "rank 1 of 2: 1"] {
-        assert!(output.contains(text), "{output}");
+    let output = train("--cpus 3", "fabric");
+    assert!(output.contains("one device: TorchElasticEnvironment 0"), "{output}");
+    for rank in 0..2 {
+        assert!(output.contains(&format!("rank {rank} of 2: 1")), "{output}");
+        assert!(output.contains(&format!("rank {rank} has 1 threads, and torch 1")), "{output}");
     }
+    let output = train("--cpus 3 --env OMP_NUM_THREADS=3", "fabric");
+    assert_eq!(output.matches("has 3 threads").count(), 2, "{output}");
 
     // Six steps at a rate of 0.5, with gradients of 1 and 2 on the two ranks.
-    let output = train(" --auto-resume --max-restarts 1", "trainer");
+    let output = train("--auto-resume --max-restarts 1", "trainer");
     for text in ["rank 0 of 2: -4.5 in generation 2", "rank 1 of 2: -4.5 in generation 2"] {
         assert!(output.contains(text), "{output}");
     }
+}
+
+#[test]
+#[ignore = "long: findings about hangs, which take a minute"]
+fn a_deadlock_between_ranks_that_lightning_has_started_is_explained() {
+    let instance = Instance::up();
+    start_own_ranks(&instance, "--detach", "deadlock");
+    let finding = crate::findings::expect(&instance, "deadlock", "Deadlock");
+    let line = OWN_RANKS.lines().position(|line| line.ends_with("# deadlock")).unwrap() + 1;
+    assert!(finding.to_string().contains(&format!("train.py:{line}")), "{finding:#}");
 }
 
 #[test]
@@ -62,6 +82,36 @@ fn a_failure_before_the_first_step_says_what_was_started() {
         let messages = fail(options, script);
         assert!(!messages.contains("Muster started"), "{messages}");
     }
+}
+
+#[test]
+fn a_program_that_has_run_once_for_each_gpu_is_told_so() {
+    let instance = Instance::up_with(&["--capacity", "nvidia.com/gpu=2"]);
+    for (options, is_told) in
+        [("--name two --nproc-per-node gpu", true), ("--name one --gpus 1", false)]
+    {
+        let outcome = run(&instance, &format!("--no-install {options}"), &["sh", "-c", ":"]).ok();
+        assert_eq!(outcome.stderr.contains("use --no-torchrun-env"), is_told, "{outcome:#?}");
+    }
+}
+
+#[test]
+#[ignore = "verify: needs torch"]
+fn ranks_that_choose_their_own_port_meet_there() {
+    let instance = Instance::up_with(&["--capacity", "cpu=8"]);
+    instance.muster(&["env", "build", IMAGE]).ok();
+    let script = format!(
+        "import os, torch.distributed as dist
+os.environ['MASTER_PORT'] = '{}'
+dist.init_process_group('gloo')
+dist.barrier()
+os.write(1, f'one of {{dist.get_world_size()}}\\n'.encode())
+dist.destroy_process_group()",
+        free_port()
+    );
+    let options = format!("--name own --image {IMAGE} --nproc-per-node 2");
+    let output = run(&instance, &options, &["python", "-c", &script]).ok().stdout;
+    assert_eq!(output.matches("one of 2").count(), 2, "{output}");
 }
 
 #[test]
@@ -113,6 +163,10 @@ fn compiled_kernels_outlast_restarts_and_runs_within_the_budget() {
     let named = compile("--name named -e TORCHINDUCTOR_CACHE_DIR=own", "test -f own/kernel");
     assert!(named.stdout.contains("starts=1"), "{named:#?}");
     assert!(instance.muster(&["disk"]).ok().stdout.contains("kernels"));
+    // A program that deletes its cache finds none, and the next one finds the node's.
+    let delete = "python3 -c \"import shutil; shutil.rmtree('$cache')\"; mkdir $cache";
+    assert!(compile("--name deleting", delete).stdout.contains("starts=4"));
+    assert!(compile("--name later", "").stdout.contains("starts=5"));
 
     compile("--name large", "head -c 20000000 /dev/urandom >$cache/large");
     until("the kernels are evicted", || {

@@ -20,6 +20,8 @@
 
 use std::collections::BTreeMap;
 
+use muster_model::run_record::THREADS_VARIABLE;
+use muster_model::threads::CHOSEN_THREADS_VARIABLE;
 use muster_model::{
     ContainerSpec, Datum, EnvSource, GenerationContext, GpuVendor, LaunchSpec, ResourceName,
     Resources, Roster, SourceRef, Template, Variable, host_of,
@@ -247,6 +249,9 @@ fn set_injected_variables(
         };
 
         layers.set(&template.name, &value);
+        if template.name == THREADS_VARIABLE {
+            layers.set(CHOSEN_THREADS_VARIABLE, &value);
+        }
     }
 
     Ok(())

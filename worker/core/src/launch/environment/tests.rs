@@ -218,9 +218,11 @@ fn an_injected_variable_wins_unless_it_yields() {
     let templates = vec![yielding, hole("RANK", Variable::Rank)];
     let case = Case::new().injected(templates.clone());
     assert_eq!(case.value("OMP_NUM_THREADS").as_deref(), Some("4"));
+    assert_eq!(case.value("MUSTER_THREADS").as_deref(), Some("4"));
     let case =
         Case::new().injected(templates).env(vec![text("OMP_NUM_THREADS", "9"), text("RANK", "9")]);
     assert_eq!(case.value("OMP_NUM_THREADS").as_deref(), Some("9"));
+    assert_eq!(case.value("MUSTER_THREADS"), None);
     assert_eq!(case.value("RANK").as_deref(), Some("2"));
 }
 
