@@ -1,4 +1,4 @@
-"""Notes which files of its project a run in place opens, and copies the sources that have changed.
+"""Notes which files a run writes and which sources it reads, and copies those that have changed.
 
 The agent reads the journal in the folder `opened` (docs/development/adr/0088-observed-runs.md).
 Nothing here raises into the program, and only modules that every Python has already loaded are
@@ -16,6 +16,10 @@ if TYPE_CHECKING:
     from typing import Any
 
 MAX_JOURNAL_BYTES = 4 << 20
+# The rest of the journal is reserved for the project, whose code it must cover.
+MAX_BYTES_WITH_OUTSIDE = MAX_JOURNAL_BYTES // 2
+# The names of the variables that name a cache end like this.
+CACHE_VARIABLES = ("_CACHE", "_CACHE_DIR", "_CACHE_HOME", "HF_HOME", "TORCH_HOME")
 MAX_SOURCE_BYTES = 1_000_000
 MAX_COPIES = 200
 MAX_REMEMBERED = 50_000
@@ -40,6 +44,7 @@ class Observer:
         self._root = _repository_of(os.path.realpath(directory)).rstrip("/") + "/"
         libraries = (os.path.dirname(os.__file__), os.path.dirname(folder), "/proc", "/dev")
         self._skipped = tuple(f"{path}/" for path in libraries)
+        self._scratch = _scratch_folders(self._root)
         self._unwrapped = dict(NATIVE_WRITERS)
         # The time of the last record of each kind for a path.
         self._noted: dict[tuple[str, str], int] = {}
@@ -60,8 +65,11 @@ class Observer:
         if flags & (os.O_WRONLY | os.O_RDWR):
             self._note_write("write" if flags & os.O_TRUNC else "append", path)
 
+    def _is_library(self, path: str) -> bool:
+        return path.startswith(self._skipped) or "/site-packages/" in path
+
     def _in_project(self, path: str) -> str | None:
-        if path.startswith(self._skipped) or "/site-packages/" in path:
+        if self._is_library(path):
             return None
         path = os.path.realpath(path)
         return path if path.startswith(self._root) else None
@@ -107,26 +115,30 @@ class Observer:
 
     def _note_write(self, kind: str, name: Any) -> None:
         opened = os.fsdecode(name)
-        path = None if "__pycache__/" in opened else self._in_project(opened)
-        if path is None:
+        if "__pycache__/" in opened or self._is_library(opened):
+            return
+        path = os.path.realpath(opened)
+        is_outside = not path.startswith(self._root)
+        if is_outside and (path.startswith(self._scratch) or "cache/" in path):
             return
         now = time.time_ns()
         last = self._noted.get((kind, path))
         if last is None or (kind == "write" and now - last >= WRITE_INTERVAL_NS):
             self._remember(kind, path, now)
-            self._append(kind, str(now), path)
+            self._append(kind, str(now), path, is_outside)
 
     def _remember(self, kind: str, path: str, time_ns: int) -> None:
         if len(self._noted) >= MAX_REMEMBERED:
             self._noted.clear()
         self._noted[kind, path] = time_ns
 
-    def _append(self, kind: str, detail: str, path: str) -> None:
+    def _append(self, kind: str, detail: str, path: str, is_outside: bool = False) -> None:
         # The file does not stay open, because a program may close any descriptor.
         journal = os.open(f"{self._folder}/journal", os.O_WRONLY | os.O_APPEND)
         try:
-            self._is_full = os.fstat(journal).st_size >= MAX_JOURNAL_BYTES
-            if not self._is_full:
+            size = os.fstat(journal).st_size
+            self._is_full = size >= MAX_JOURNAL_BYTES
+            if size < (MAX_BYTES_WITH_OUTSIDE if is_outside else MAX_JOURNAL_BYTES):
                 os.write(journal, os.fsencode(f"{kind} {detail} {path}\0"))
         except OSError:
             # A journal with a gap would be taken for complete. This also works on a full disk.
@@ -151,6 +163,14 @@ class Observer:
             return function(*arguments, **keywords)
 
         return write
+
+
+def _scratch_folders(project: str) -> tuple[str, ...]:
+    """Returns the folders of caches and temporary files, unless the project is in them."""
+    folders = [path for name, path in os.environ.items() if name.endswith(CACHE_VARIABLES)]
+    folders += ["/tmp", "/var/tmp", "/dev", "/proc"]
+    prefixes = [os.path.realpath(path) + "/" for path in folders if path.startswith("/")]
+    return tuple(prefix for prefix in prefixes if not project.startswith(prefix))
 
 
 def _is_in_checkpoint(path: str) -> bool:

@@ -41,7 +41,9 @@ pub use muster_blobs::Digest;
 pub use parts::PartReceiver;
 pub use scan::daemon_data::{DATA_MARKER, is_daemon_data, is_data_directory};
 pub use scan::observed::{SourcesAtStart, StoredCode};
-pub use scan::root::{contains_home, is_project, is_withheld_home, repository_of, source_root};
+pub use scan::root::{
+    contains_home, is_home, is_project, is_withheld_home, repository_of, source_root,
+};
 pub use scan::secrets::{file_without_secrets, has_secret_name, may_be_redacted};
 pub use scan::tracked::tracked_files;
 pub use scan::{Additions, Limits, Scan};

@@ -23,12 +23,13 @@ pub use ask::{Answer, DIGEST_TIMEOUT, Holder, Node, SEARCH_TIMEOUT};
 pub use destination::{StagingDirectory, is_downloaded, mark_downloaded_link};
 pub use download::{Download, Downloaded, require_room};
 pub use listing::{JobNodes, Listing, MAX_ENTRIES_PER_NODE, Row, some_paths};
+pub use muster_outputs::in_place::{Custody, Entry};
 pub use muster_outputs::versions::Kind;
 pub use muster_outputs::{
     Area, Output, RESTART_COPIES, Rivals, TMP_FOLDER, UserFile, UserFileKind,
 };
 pub use scan::{CopyRecords, Found, Scan, current_time, modification_time, status_time};
-pub use serve::{answer, answer_for_run};
+pub use serve::{RunFiles, answer, answer_for_run};
 pub use workspace::{START_LINK, Selection, Workspace};
 
 /// Why the outputs of a job cannot be listed or copied.

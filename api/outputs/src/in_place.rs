@@ -7,9 +7,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_model::observation::{OtherRuns, Output, Writer};
+use serde::{Deserialize, Serialize};
 
 /// The observer writes no more to a journal of this size.
 pub const MAX_JOURNAL_BYTES: usize = 4 << 20;
+/// From this size on, it notes only the files of the project.
+const MAX_BYTES_WITH_OUTSIDE: usize = MAX_JOURNAL_BYTES / 2;
 /// The kernel's clock for files lags by up to one tick.
 pub const FILE_CLOCK_LAG_NS: i64 = 10_000_000;
 /// The clock of a file server may be ahead of the node's.
@@ -20,6 +23,8 @@ const MAX_SKEW_NS: i64 = 2_000_000_000;
 pub struct Journal {
     /// Whether a Python was observed, and the journal has had room for all that it opened.
     pub is_complete: bool,
+    /// Whether it has had no room for all that was written outside the project.
+    pub lacks_outside: bool,
     /// Whether the program is Python itself. A script may start another Python that is unobserved.
     pub sees_all_imports: bool,
     /// The different versions that were read before the run wrote the file itself.
@@ -56,13 +61,15 @@ pub enum Role {
     EarlierOutput,
 }
 
-/// Another run that was in the folder at the same time.
+/// Another run that was active at the same time.
 #[derive(Debug, Clone)]
 pub struct Rival {
     pub started_ns: i64,
     /// `None` while it runs.
     pub ended_ns: Option<i64>,
     pub journal: Journal,
+    /// The directories in which it may have written more than its journal says.
+    pub places: Vec<PathBuf>,
 }
 
 /// What is known about the start and the end of a run.
@@ -93,7 +100,8 @@ impl Journal {
     /// damage its own journal, which then counts as incomplete.
     pub fn parse(bytes: &[u8]) -> Self {
         let is_complete = !bytes.is_empty() && bytes.len() < MAX_JOURNAL_BYTES;
-        let mut journal = Self { is_complete, ..Self::default() };
+        let lacks_outside = bytes.len() >= MAX_BYTES_WITH_OUTSIDE;
+        let mut journal = Self { is_complete, lacks_outside, ..Self::default() };
         // A process may be in the middle of the last record.
         for record in bytes.split_inclusive(|byte| *byte == 0) {
             if let Some(record) = record.strip_suffix(&[0]) {
@@ -148,6 +156,11 @@ impl Journal {
 
     pub fn written_paths(&self) -> impl Iterator<Item = &Path> {
         self.writes.keys().map(PathBuf::as_path)
+    }
+
+    /// Forgets the writes that are not `is_real`, such as those that went to an overlay.
+    pub fn retain_writes(&mut self, is_real: impl Fn(&Path) -> bool) {
+        self.writes.retain(|path, _| is_real(path));
     }
 
     /// Returns the Python modules that were read as they were at the start.
@@ -219,8 +232,11 @@ impl Journal {
         let was_running = |rival: &&Rival| {
             rival.started_ns <= modified_ns && rival.ended_ns.is_none_or(|end| modified_ns <= end)
         };
+        let reaches = |rival: &&Rival| {
+            rival.places.iter().any(|it| path.starts_with(it)) || rival.journal.has_written(path)
+        };
         let rivals: Vec<&Journal> =
-            rivals.iter().filter(was_running).map(|it| &it.journal).collect();
+            rivals.iter().filter(was_running).filter(reaches).map(|it| &it.journal).collect();
         let theirs = rivals.iter().filter_map(|journal| journal.written(path)).max();
 
         match (self.written(path), theirs) {
@@ -246,12 +262,16 @@ pub fn summarize(mut outputs: Vec<Output>, limit: usize) -> Vec<Output> {
         outputs.sort_by_key(|it| (it.files.is_some(), std::cmp::Reverse(it.size)));
         let rest = outputs.split_off(limit / 2);
         let mut groups = group(&rest, |output| match output.path.split_once('/') {
+            Some(("", _)) if output.files.is_none() => {
+                Path::new(&output.path).parent().and_then(Path::to_str).unwrap_or("/")
+            }
+            Some(("", _)) => &output.path,
             Some((folder, _)) => folder,
             None if output.files.is_some() => &output.path,
             None => "",
         });
         if outputs.len() + groups.len() > limit {
-            groups = group(&rest, |_| "");
+            groups = group(&rest, |it| if it.path.starts_with('/') { "/" } else { "" });
         }
         outputs.extend(groups);
     }
@@ -274,6 +294,53 @@ fn group(outputs: &[Output], folder_of: impl Fn(&Output) -> &str) -> Vec<Output>
     groups.into_values().collect()
 }
 
+/// Where the bytes of an output are now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Custody {
+    /// In its folder, and in a durable copy.
+    Kept,
+    /// In a durable copy. The original has changed or is gone.
+    OnlyCopy,
+    /// In its folder, from which it is being copied.
+    Copying,
+    /// In its folder, where a later run may overwrite it.
+    OnlyFolder,
+    Lost,
+    /// Its node has not said.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Custody {
+    pub fn has_copy(self) -> bool {
+        matches!(self, Self::Kept | Self::OnlyCopy)
+    }
+}
+
+/// An entry of the list of a run's outputs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    #[serde(flatten)]
+    pub output: Output,
+    pub custody: Custody,
+}
+
+/// Like [`summarize`], with the limit for each kind of custody.
+pub fn summarize_entries(entries: Vec<Entry>, limit: usize) -> Vec<Entry> {
+    let mut groups: BTreeMap<Custody, Vec<Output>> = BTreeMap::new();
+    for Entry { output, custody } in entries {
+        groups.entry(custody).or_default().push(output);
+    }
+    let mut summary = Vec::new();
+    for (custody, outputs) in groups {
+        let outputs = summarize(outputs, limit).into_iter();
+        summary.extend(outputs.map(|output| Entry { output, custody }));
+    }
+    summary.sort_by(|a, b| a.output.path.cmp(&b.output.path));
+    summary
+}
+
 /// What a node finds at a path that is asked of a run that has ended.
 #[derive(Debug, Default)]
 pub struct Finding<'a> {
@@ -286,7 +353,7 @@ pub struct Finding<'a> {
     pub is_directory: bool,
     /// Whether any file there was written after the run's end.
     pub has_later_files: bool,
-    /// The names of the other runs that have written the present version of a file there.
+    /// The other runs that have written the present version of a file there, for a message.
     pub other_runs: Vec<String>,
     pub policy: OtherRuns,
     /// Whether the coordinator may take the path for an output although it is none.
@@ -307,6 +374,8 @@ pub enum Doubt {
     UnknownWriter,
     #[error("has files that were written after the run had ended")]
     LaterFiles,
+    #[error("was changed after the run had ended, by a program that Muster has not observed")]
+    LaterWriter,
     #[error("has files of other runs: {0}")]
     OtherRunsFiles(String),
     #[error("was not written by this run, but by {0}")]
@@ -324,6 +393,11 @@ pub enum Doubt {
 pub enum Refusal {
     #[error("was not written by this run, but by {0}")]
     OtherRun(String),
+    #[error(
+        "was changed after the run had ended, and no copy was kept; without the run's number, you \
+         get the present version"
+    )]
+    LaterWriter,
     #[error("was overwritten before the run's node could copy it")]
     Contested,
     #[error("was overwritten or deleted after the run had ended, and no copy was kept")]
@@ -343,6 +417,10 @@ impl Finding<'_> {
                 }
                 (None, _) if self.has_later_files && self.is_summarized => {
                     Err(Refusal::Overwritten)
+                }
+                (None, OtherRuns::Refused) if self.has_later_files => Err(Refusal::LaterWriter),
+                (None, OtherRuns::Accepted) if self.has_later_files => {
+                    Ok((Source::Folder, Some(Doubt::LaterWriter)))
                 }
                 (None, _) => Ok((Source::Folder, Some(Doubt::NotWritten))),
             };

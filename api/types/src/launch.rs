@@ -151,11 +151,22 @@ pub struct LaunchSpec {
 }
 
 impl LaunchSpec {
-    /// Whether this is the replica whose node observes a run in place.
-    pub fn observes_run(&self) -> bool {
+    /// Whether this is the replica whose node notes when a run was in the user's folders. A private
+    /// run reaches them through links and absolute paths.
+    pub fn is_first_of_run(&self) -> bool {
+        let pod = &self.role.pod;
+        let options = pod.options();
+        let is_program = options.origin() == crate::JobOrigin::CommandLine;
         self.id.rank == crate::Rank(0)
             && self.submit_dir.is_some()
-            && self.role.pod.is_observed_in_place()
+            && options.array_indexes().is_none()
+            && !pod.is_service()
+            && (options.folder().is_none() || is_program && self.metrics.is_none())
+    }
+
+    /// Whether that node also lists and copies the files that the run writes there.
+    pub fn observes_run(&self) -> bool {
+        self.is_first_of_run() && self.role.pod.options().records_files()
     }
 }
 

@@ -1,7 +1,7 @@
 //! What a node has seen a run in place read and write (ADR 88).
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +9,9 @@ use crate::{Generation, RunNumber};
 
 /// The limit for each list of an [`Observation`].
 pub const MAX_LISTED: usize = 100;
+
+/// Where a copy of a run's outputs has those that are outside its folder, by their absolute paths.
+pub const OUTSIDE_FOLDER: &str = "outside-folder";
 
 pub const PROGRAM_EXTENSIONS: [&str; 24] = [
     "py", "pyi", "pyx", "pxd", "sh", "bash", "sbatch", "slurm", "c", "cc", "cpp", "h", "hpp", "cu",
@@ -51,6 +54,7 @@ pub struct Observation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Output {
+    /// Relative to the run's folder, also through a link there. Otherwise it is absolute.
     pub path: String,
     /// The number of files, if this stands for those below `path` that are not listed themselves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -59,7 +63,7 @@ pub struct Output {
     /// In nanoseconds since the Unix epoch.
     pub modified_ns: i64,
     pub writer: Writer,
-    /// Whether the node keeps a copy, which outlasts later runs.
+    /// Whether the node had a copy when the run ended. It may finish one later.
     pub is_kept: bool,
 }
 
@@ -85,8 +89,25 @@ impl Writer {
 impl Output {
     /// Whether this is part of a path, or may contain it.
     pub fn overlaps(&self, path: &Path) -> bool {
-        Path::new(&self.path).starts_with(path)
-            || self.files.is_some() && path.starts_with(&self.path)
+        let own = Path::new(&self.path);
+        own.is_absolute() == path.is_absolute()
+            && (own.starts_with(path) || self.files.is_some() && path.starts_with(own))
+    }
+
+    /// Returns the relative path that the output of this name has in a copy of all outputs.
+    pub fn place_of(name: &Path) -> PathBuf {
+        match name.strip_prefix("/") {
+            Ok(inside) => Path::new(OUTSIDE_FOLDER).join(inside),
+            Err(_) => name.to_owned(),
+        }
+    }
+
+    /// Reverses [`Self::place_of`].
+    pub fn name_at(place: &Path) -> PathBuf {
+        match place.strip_prefix(OUTSIDE_FOLDER) {
+            Ok(inside) => Path::new("/").join(inside),
+            Err(_) => place.to_owned(),
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_apiserver::Caller;
 use muster_folders::Store;
-use muster_model::observation::{Observation, Output};
+use muster_model::observation::Observation;
 use muster_model::run_record::{Code, Python};
 use muster_model::run_summary::RunSummary;
 use muster_model::without_query;
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{readable_code, require_access};
 use crate::list::summary;
+use crate::outputs::{self, Custody, Entry};
 use crate::settings::{self, Source, setting_text};
 use crate::{CODE_SCHEME, parameters, record};
 
@@ -30,6 +31,9 @@ pub struct Description {
     pub python: Option<Python>,
     /// What a run in place has read and written.
     pub observation: Option<Observation>,
+    /// What it has written outside a private workspace, and where that is. `None` before 0.7.
+    #[serde(default)]
+    pub wrote: Option<Vec<Entry>>,
     /// The address that is mounted at each path. It is `None` for the outputs of a deleted job.
     pub data: BTreeMap<String, Option<String>>,
 }
@@ -70,6 +74,7 @@ pub fn describe(
         run,
         code,
         // The names of files are no more public than the code.
+        wrote: require_access(caller, job).ok().map(|()| outputs::as_reported(state, job.id)),
         observation: require_access(caller, job).ok().and(record.observation),
         commit: record.commit,
         python: record.software.and_then(|software| software.python),
@@ -78,6 +83,25 @@ pub fn describe(
 }
 
 impl Description {
+    /// Replaces the outputs by the list that the run's node has now.
+    pub fn set_outputs(&mut self, entries: Vec<Entry>) {
+        let Some(observation) = self.observation.as_mut().filter(|it| it.outputs.is_some()) else {
+            return;
+        };
+        // Clients of 0.6 read the observation.
+        observation.outputs = Some(entries.iter().map(|entry| entry.output.clone()).collect());
+        self.wrote = Some(entries);
+    }
+
+    /// Returns the outputs, also if a coordinator of 0.6 has described the run.
+    pub fn outputs(&self) -> Vec<Entry> {
+        self.wrote.clone().unwrap_or_else(|| {
+            let reported = self.observation.iter().flat_map(|it| it.outputs.iter().flatten());
+            let custody = |is_kept| if is_kept { Custody::Kept } else { Custody::OnlyFolder };
+            reported.map(|it| Entry { output: it.clone(), custody: custody(it.is_kept) }).collect()
+        })
+    }
+
     /// Returns the labels and the lines of what is known besides the command.
     pub fn fields(&self) -> Vec<(&'static str, Vec<String>)> {
         let data = self.data.iter().map(|(path, address)| {
@@ -85,7 +109,6 @@ impl Description {
         });
         let python = self.python.iter();
         let python = python.map(|it| format!("{}, {} packages", it.version, it.packages.len()));
-        let outputs = self.observation.iter().flat_map(|it| it.outputs.iter().flatten());
         let metrics = self.run.metrics.iter();
         // Programs report their values with the precision of an `f32`.
         let metrics = metrics.map(|(name, value)| format!("{name} = {}", value.0 as f32));
@@ -97,7 +120,7 @@ impl Description {
             ("Code", self.code()),
             ("Python", python.collect()),
             ("Data", data.collect()),
-            ("Wrote", outputs.map(output_line).collect()),
+            ("Wrote", self.outputs().iter().map(output_line).collect()),
         ];
         fields.retain(|(_, lines)| !lines.is_empty());
         for (_, lines) in fields.iter_mut().filter(|(_, lines)| lines.len() > MAX_LINES + 1) {
@@ -142,10 +165,18 @@ impl Description {
     }
 }
 
-fn output_line(output: &Output) -> String {
+fn output_line(Entry { output, custody }: &Entry) -> String {
     let mut facts = vec![muster_disk::human_size(output.size)];
     facts.extend(output.files.map(|files| format!("{files} files")));
     facts.extend((!output.writer.is_own()).then(|| "perhaps not by this run".to_owned()));
-    facts.push(if output.is_kept { "kept" } else { "no copy is kept" }.to_owned());
+    let custody = match custody {
+        Custody::Kept => "kept",
+        Custody::OnlyCopy => "kept; the original has changed",
+        Custody::Copying => "being copied",
+        Custody::OnlyFolder => "no copy is kept",
+        Custody::Lost => "lost",
+        Custody::Unknown => "no copy is known",
+    };
+    facts.push(custody.to_owned());
     format!("{} ({})", output.path, facts.join(", "))
 }

@@ -184,6 +184,8 @@ pub enum Feature {
     Findings,
     /// Whether a finding `NotFinite` is about the weights, or only about a loss.
     FindingsOfWeights,
+    /// Marks for the files that private runs have overwritten in shared folders.
+    SharedOutputs,
     /// The number of threads that a job's processes keep.
     FixedThreads,
     /// Agents that merge what a job has written in the directories of a claim.
@@ -364,7 +366,7 @@ impl Feature {
             | Self::RunNumbers
             | Self::StepTimes
             | Self::NameReuse => Level::V0_6,
-            Self::EarlierClaimFiles | Self::FindingsOfWeights => Level::V0_7,
+            Self::EarlierClaimFiles | Self::SharedOutputs | Self::FindingsOfWeights => Level::V0_7,
         }
     }
 
@@ -423,6 +425,7 @@ impl fmt::Display for Feature {
             Self::FailureHistory => "a history of failures",
             Self::Findings => "findings and hang-after",
             Self::FindingsOfWeights => "the exclusion of trials whose weights are not finite",
+            Self::SharedOutputs => "the outputs of private runs in shared folders",
             Self::FixedThreads => "a fixed number of threads",
             Self::FolderMerges => "merged copies of its folder",
             Self::GpuModels => "the selection of GPU models",

@@ -38,7 +38,7 @@ pub enum SharedDirectory {
 /// The paths of a run that later runs have written, each with the time in nanoseconds.
 pub(crate) type Overwritten = BTreeMap<String, i64>;
 
-/// A run in place that has ended, and whose node knows what it has written.
+/// A run that has ended, and whose node knows what it has written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EndedRun {
     pub ended: Timestamp,
@@ -47,7 +47,7 @@ pub struct EndedRun {
 
 impl Job {
     /// Returns the user's folder, if the job runs in it.
-    pub(crate) fn folder_in_place(&self) -> Option<&Path> {
+    pub fn folder_in_place(&self) -> Option<&Path> {
         let is_in_place = !self.has_private_workspace() && !self.gang.is_service();
         if is_in_place { self.submit_dir.as_deref().map(Path::new) } else { None }
     }
@@ -79,19 +79,21 @@ impl Job {
     }
 }
 
-/// Returns the path in a job's folder for one in its working directory.
+/// Returns the name that the list of a run's outputs has for a path in its working directory: one
+/// that is relative to its folder, or else absolute.
 fn in_folder(job: &Job, path: &str) -> PathBuf {
     let container = job.gang.main_gang().roles[0].pod.main_container();
     let start = container.working_dir.as_deref().filter(|start| !start.starts_with('/'));
-    let mut inside = PathBuf::new();
-    for part in Path::new(start.unwrap_or_default()).join(path).components() {
+    let folder = Path::new(job.submit_dir.as_deref().unwrap_or("/folder"));
+    let path = Output::name_at(Path::new(path));
+    let mut absolute = PathBuf::new();
+    for part in folder.join(start.unwrap_or_default()).join(path).components() {
         match part {
-            Component::CurDir => {}
-            Component::ParentDir if inside.pop() => {}
-            _ => inside.push(part),
+            Component::ParentDir => drop(absolute.pop()),
+            _ => absolute.push(part),
         }
     }
-    inside
+    absolute.strip_prefix(folder).map_or_else(|_| absolute.clone(), Path::to_owned)
 }
 
 impl State {
@@ -100,9 +102,23 @@ impl State {
     /// # Errors
     /// If an earlier run has shared its whole workspace with them, or this path of it.
     pub fn check_own_path(&self, job: &Job, path: &str) -> Result<(), SharedDirectory> {
+        if self.is_private_path(job, path)? { Ok(()) } else { job.check_shared_path(path) }
+    }
+
+    /// Whether a path is in a private workspace, and not behind one of its links.
+    fn is_private_path(&self, job: &Job, path: &str) -> Result<bool, UnreadableManifest> {
         let inside = in_folder(job, path);
         let is_linked = self.links_out(job.id)?.iter().any(|link| inside.starts_with(link));
-        if job.has_private_workspace() && !is_linked { Ok(()) } else { job.check_shared_path(path) }
+        Ok(job.has_private_workspace() && !is_linked)
+    }
+
+    /// Returns what a run that has ended is known to have written at a path outside any private
+    /// workspace. Its node decides whether that is read from the folder or from a copy.
+    pub fn outputs_at(&self, job: &Job, path: &str) -> Vec<Output> {
+        let is_shared = path.starts_with('/') || self.is_private_path(job, path) == Ok(false);
+        let outputs = self.ended_run(job.id).and_then(|_| self.observation(job.id)?.outputs);
+        let wanted = in_folder(job, path);
+        outputs.into_iter().flatten().filter(|it| is_shared && it.overlaps(&wanted)).collect()
     }
 
     /// Checks a path of a job's folder as it is now, which was asked for by `name`.
@@ -116,7 +132,7 @@ impl State {
         name: &str,
         path: &str,
     ) -> Result<(), SharedDirectory> {
-        if job.always_owns(path) {
+        if job.always_owns(path) || self.is_private_path(job, path)? {
             return Ok(());
         }
         self.check_not_overwritten(job, path)?;
@@ -170,10 +186,7 @@ impl State {
     /// # Errors
     /// If the run is not known to have written it, and it may be another run's.
     pub fn check_output(&self, job: &Job, name: &str, path: &str) -> Result<(), SharedDirectory> {
-        let wanted = in_folder(job, path);
-        let outputs = self.ended_run(job.id).and_then(|_| self.observation(job.id)?.outputs);
-        let mut written = outputs.unwrap_or_default();
-        written.retain(|output| output.overlaps(&wanted));
+        let written = self.outputs_at(job, path);
         // For a plain name, the node warns of an unknown writer.
         let is_plain = RunNumber::split(name).1.is_none();
         if !written.is_empty() && (is_plain || written.iter().all(|it| it.writer.is_own())) {
@@ -188,7 +201,7 @@ impl State {
         checked
     }
 
-    /// Returns a run in place that has ended, if its node has listed its outputs.
+    /// Returns a run that has ended, if its node has listed its outputs.
     pub fn ended_run(&self, job: JobId) -> Option<EndedRun> {
         let record = self.tables().provenances.get(&job)?;
         let observation = self.observation(job)?;
@@ -198,7 +211,8 @@ impl State {
         has_ended.then_some(EndedRun { ended: record.last_exit?, has_unseen_rival })
     }
 
-    pub(crate) fn has_live_replicas(&self, job: JobId) -> bool {
+    /// Whether any replica of a job has not exited.
+    pub fn has_live_replicas(&self, job: JobId) -> bool {
         self.replicas_of(job).any(|(_, replica)| !replica.phase.is_exited())
     }
 }

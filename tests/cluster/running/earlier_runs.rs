@@ -102,13 +102,10 @@ fn a_private_run_is_never_given_what_a_later_one_wrote_outside_its_copy() {
         let served = muster(&["serve", address, "--name", "api", "--gpus", "64", "-d"]).ok();
         assert_eq!(served.stderr.contains("submitted folder"), is_submitted, "{served:#?}");
     }
-    for refused in [
-        muster(&["cp", "fit@1:./results/model", &copy]),
-        muster(&["model", "add", "net", "job://fit@1/results/model"]),
-        muster(&["model", "add", "net", "job://outside@1/other"]),
-    ] {
-        assert!(refused.stderr.contains("later runs may have replaced"), "{refused:#?}");
-    }
+    muster(&["cp", "fit@1:./results/model", &copy]).ok();
+    assert_eq!(std::fs::read_to_string(&copy).unwrap(), "1\n");
+    let refused = muster(&["model", "add", "net", "job://outside@1/other"]);
+    assert!(refused.stderr.contains("later runs may have replaced"), "{refused:#?}");
 
     muster(&["data", "add", "net", &results.display().to_string()]).ok();
     muster(&["model", "add", "fit", "fit:own"]).ok();

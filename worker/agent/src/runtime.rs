@@ -11,7 +11,7 @@ mod process;
 
 pub use contract::{
     AdoptedReplica, EventKind, Events, LeaseDeadline, MovedOutputs, OpenedRuntime, ProcessUsage,
-    ReplicaUsage, RunFiles, RunPath, Runtime, RuntimeEvent, WorkingFolder,
+    ReplicaUsage, Runtime, RuntimeEvent, StoppedRun, WorkingFolder,
 };
 pub use images::{ExecutionEnvironment, Gang, ImageError, ImageRequest, Images, Logins, Source};
 pub use inputs::{InputCopy, Inputs};

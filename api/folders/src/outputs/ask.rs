@@ -32,6 +32,15 @@ pub trait Holder: Send + Sync {
     fn ask(&self, question: wire::OutputsQuestion) -> Answer;
 }
 
+/// A holder whose listings also have what a run in place has written in the user's folders.
+pub(super) struct WithFilesInPlace(pub(super) Arc<dyn Holder>);
+
+impl Holder for WithFilesInPlace {
+    fn ask(&self, question: wire::OutputsQuestion) -> Answer {
+        self.0.ask(wire::OutputsQuestion { with_files_in_place: true, ..question })
+    }
+}
+
 /// A node that may hold outputs of a job.
 #[derive(Clone)]
 pub struct Node {
@@ -57,7 +66,7 @@ impl Node {
         read: impl FnOnce(&mut ChunkReader) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
         let patience = match operation {
-            Operation::List | Operation::Remove => SEARCH_TIMEOUT,
+            Operation::List | Operation::Remove | Operation::Written => SEARCH_TIMEOUT,
             Operation::Digest => DIGEST_TIMEOUT,
             Operation::Read => STALL_TIMEOUT,
         };
@@ -65,6 +74,7 @@ impl Node {
             operation: operation.into(),
             path: path.map(encode_path),
             files: files.iter().map(encode_location).collect(),
+            with_files_in_place: false,
         });
 
         let stalled = || io::Error::other("it has stopped answering");

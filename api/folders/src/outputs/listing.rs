@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::{StreamExt as _, stream};
 use muster_disk::human_size;
 use muster_model::Generation;
+use muster_outputs::in_place::Entry;
 use muster_outputs::moved::aside_folder;
 use muster_outputs::versions::{Absorbed, Kind, absorb};
 use muster_outputs::{
@@ -19,7 +20,7 @@ use muster_proto::v1 as wire;
 use muster_proto::v1::outputs_entry::Kind as WireKind;
 use muster_proto::v1::outputs_question::Operation;
 
-use super::ask::{Failure, Node, batches};
+use super::ask::{Failure, Node, WithFilesInPlace, batches};
 use super::scan::current_time;
 use super::serve::DIGEST_BYTES;
 use super::wire::{decode_entry, decode_fence, decode_path, read_message};
@@ -31,6 +32,8 @@ pub(super) const MAX_CONCURRENT_QUESTIONS: usize = 8;
 /// A reader holds the listings in memory, at about 600 bytes for each entry.
 pub const MAX_ENTRIES_PER_NODE: usize = 2_000_000;
 const MAX_NAMES_SHOWN: usize = 5;
+/// The limit for the answer to [`JobNodes::written`], which is a summary.
+const MAX_WRITTEN_BYTES: u64 = 4 << 20;
 
 /// The SHA-256 of a file.
 pub(super) type FileDigest = [u8; DIGEST_BYTES];
@@ -76,6 +79,8 @@ pub struct Listing {
     pub other_runs: Vec<wire::OtherRun>,
     /// Whether the job is a run in place that has written none of them.
     pub has_no_own_files: bool,
+    /// When the run has last written one of them, if its node knows.
+    pub written_ns: Option<i64>,
     /// What the nodes are in doubt about.
     doubts: Vec<String>,
     /// The path that each node was asked for.
@@ -105,6 +110,30 @@ struct Answered {
 type Answers = Vec<Result<Answered, Failure>>;
 
 impl JobNodes {
+    /// Makes [`Self::list`] include what a run in place has written in the user's folders. Readers
+    /// that decide about a deletion leave those files out, because the originals stay.
+    #[must_use]
+    pub fn with_files_in_place(mut self) -> Self {
+        for node in &mut self.nodes {
+            node.holder = Arc::new(WithFilesInPlace(Arc::clone(&node.holder)));
+        }
+        self
+    }
+
+    /// Asks the first node what the run has written in the user's folders, and where that is now.
+    ///
+    /// # Errors
+    /// If there is no such node, or it does not answer.
+    pub async fn written(&self) -> Result<Vec<Entry>, Error> {
+        let node = self.nodes.first().ok_or_else(|| io::Error::other("its node was removed"))?;
+        let read =
+            |input: &mut ChunkReader| Ok(serde_json::from_reader(input.take(MAX_WRITTEN_BYTES))?);
+        node.ask(Operation::Written, None, &[], read).await.map_err(|failure| match failure {
+            Failure::Node(gap) => Error::Incomplete(vec![gap]),
+            Failure::Local(error) => error.into(),
+        })
+    }
+
     /// Lists everything that the job has written.
     pub async fn list(&self) -> Listing {
         self.listing(None, self.ask_all(&self.nodes, None).await)
@@ -236,6 +265,8 @@ impl JobNodes {
         let other_runs = headers().flat_map(|header| header.other_runs.clone()).collect();
         let has_no_own_files = headers().any(|header| header.has_no_own_files);
 
+        let written_ns = headers().map(|header| header.written_ns).find(|time| *time > 0);
+
         let mut listings = Vec::new();
         let mut gaps = Vec::new();
         let mut unknown = Vec::new();
@@ -298,6 +329,7 @@ impl JobNodes {
         Listing {
             other_runs,
             has_no_own_files,
+            written_ns,
             doubts,
             outputs,
             remains,

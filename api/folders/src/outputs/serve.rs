@@ -1,6 +1,8 @@
 //! A node's answers to the questions of readers.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::path::PathBuf;
 
 use muster_blobs::Digest;
 use muster_proto::v1 as wire;
@@ -15,6 +17,17 @@ use crate::tree;
 /// The length of a digest in an answer.
 pub(super) const DIGEST_BYTES: usize = 32;
 
+/// What a node knows of the files that a run has written in the user's folders.
+#[derive(Debug, Default)]
+pub struct RunFiles {
+    /// The absolute path that is read in place of the one that was asked for.
+    pub source: Option<PathBuf>,
+    /// The files that belong to a listing of all outputs: their absolute paths by their places.
+    pub in_place: BTreeMap<PathBuf, PathBuf>,
+    /// What the reader is told about their writers.
+    pub header: wire::OutputsHeader,
+}
+
 /// Writes the answer to a question. Blocks, and must run with the job's rights.
 ///
 /// # Errors
@@ -24,38 +37,32 @@ pub fn answer(
     question: wire::OutputsQuestion,
     output: &mut impl Write,
 ) -> io::Result<()> {
-    answer_for_run(workspace, question, wire::OutputsHeader::default(), output)
+    answer_for_run(workspace, question, RunFiles::default(), output)
 }
 
-/// Like [`answer`]. A listing gets the warning and the other runs of `run`.
+/// Like [`answer`], with the files of a run.
 ///
 /// # Errors
 /// As [`answer`].
 pub fn answer_for_run(
     workspace: &Workspace,
     question: wire::OutputsQuestion,
-    run: wire::OutputsHeader,
+    run: RunFiles,
     output: &mut impl Write,
 ) -> io::Result<()> {
     let operation = Operation::try_from(question.operation).map_err(|_| {
         io::Error::other("the agent of this node does not know this question; upgrade it")
     })?;
     let path = question.path.map(decode_path);
-    let selection = workspace.select(path.as_deref())?;
+    let selection = match &run.source {
+        Some(source) => workspace.select_source(source)?,
+        None => workspace.select(path.as_deref())?.with_files_in_place(run.in_place),
+    };
 
     let files = question.files.into_iter().map(|file| selection.open(&decode_location(file)?));
     match operation {
         Operation::List => {
-            let wire::OutputsHeader { warning, other_runs, has_no_own_files, .. } = run;
-            write_message(
-                output,
-                &wire::OutputsHeader {
-                    warning,
-                    other_runs,
-                    has_no_own_files,
-                    ..header(workspace, &selection)
-                },
-            )?;
+            write_message(output, &header(workspace, &selection, run.header))?;
             selection.scan(&mut |location, found| {
                 write_message(output, &encode_entry(&location, found))
             })?;
@@ -68,6 +75,7 @@ pub fn answer_for_run(
             }
         }
         Operation::Remove => return Err(io::Error::other("these files can only be read")),
+        Operation::Written => return Err(io::Error::other("these are not the files of a run")),
         Operation::Read => {
             for file in files {
                 tree::write_file(output, file)?;
@@ -77,12 +85,16 @@ pub fn answer_for_run(
     output.flush()
 }
 
-fn header(workspace: &Workspace, selection: &Selection<'_>) -> wire::OutputsHeader {
+fn header(
+    workspace: &Workspace,
+    selection: &Selection<'_>,
+    run: wire::OutputsHeader,
+) -> wire::OutputsHeader {
     let mut header = wire::OutputsHeader {
         is_found: selection.is_found(),
         now_ns: Some(super::scan::current_time()),
         resolved: selection.resolved().as_deref().map(encode_path),
-        ..wire::OutputsHeader::default()
+        ..run
     };
     if let Some(copy) = &workspace.copy {
         header.has_copy = true;

@@ -1,5 +1,6 @@
 //! The files that one node has of a job. Everything here blocks, and runs with the job's rights.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
@@ -33,6 +34,8 @@ pub struct Selection<'w> {
     workspace: &'w Workspace,
     /// `None` for everything that the job has written.
     path: Option<SelectedPath>,
+    /// See [`super::RunFiles::in_place`].
+    in_place: BTreeMap<PathBuf, PathBuf>,
 }
 
 #[derive(Debug)]
@@ -51,7 +54,7 @@ impl Workspace {
     /// # Errors
     /// If the path is not relative, has `..`, or cannot be examined.
     pub fn select(&self, path: Option<&Path>) -> io::Result<Selection<'_>> {
-        let Some(path) = path else { return Ok(Selection { workspace: self, path: None }) };
+        let Some(path) = path else { return Ok(self.selection(None)) };
         let is_allowed = |part| matches!(part, Component::Normal(_) | Component::CurDir);
         if !path.components().all(is_allowed) {
             return Err(io::Error::other(format!(
@@ -66,7 +69,7 @@ impl Workspace {
         let Some(directory) = self.directory_of(named.area) else {
             let missing =
                 SelectedPath { source: PathBuf::new(), is_found: false, location: Some(named) };
-            return Ok(Selection { workspace: self, path: Some(missing) });
+            return Ok(self.selection(Some(missing)));
         };
 
         let absolute = join(directory, &named.path);
@@ -81,7 +84,17 @@ impl Workspace {
             }
             Err(error) => return Err(with_path(&absolute)(error)),
         };
-        Ok(Selection { workspace: self, path: Some(selected) })
+        Ok(self.selection(Some(selected)))
+    }
+
+    /// Selects an absolute path that is not in the workspace, such as the copy of an output.
+    pub(super) fn select_source(&self, source: &Path) -> io::Result<Selection<'_>> {
+        let source = fs::canonicalize(source).map_err(with_path(source))?;
+        Ok(self.selection(Some(SelectedPath { source, is_found: true, location: None })))
+    }
+
+    fn selection(&self, path: Option<SelectedPath>) -> Selection<'_> {
+        Selection { workspace: self, path, in_place: BTreeMap::new() }
     }
 
     /// Removes a file, a link or a directory that the node keeps for the job, if it has it.
@@ -189,6 +202,10 @@ impl Workspace {
 }
 
 impl Selection<'_> {
+    pub(super) fn with_files_in_place(self, in_place: BTreeMap<PathBuf, PathBuf>) -> Self {
+        Self { in_place, ..self }
+    }
+
     /// Whether the node has the path that was selected.
     pub fn is_found(&self) -> bool {
         self.path.as_ref().is_none_or(|path| path.is_found)
@@ -253,8 +270,15 @@ impl Selection<'_> {
             })?;
         }
 
+        let records = &CopyRecords::default();
+        for (place, root) in &self.in_place {
+            Scan { root, top, records, is_wanted: |_| false }.run(&mut |found| {
+                let location = Location { area: Area::Folder, path: place.clone() };
+                visit(location, Found { is_sent: false, is_from_job: true, ..found })
+            })?;
+        }
+
         if let Some(root) = &self.workspace.tmp {
-            let records = &CopyRecords::default();
             Scan { root, top, records, is_wanted: Class::is_output }.run(&mut |found| {
                 let location = Location { area: Area::Tmp, path: found.path.clone() };
                 if found.is_sent { Ok(()) } else { visit(location, found) }
@@ -289,12 +313,15 @@ impl Selection<'_> {
     /// If there is none.
     pub fn open(&self, location: &Location) -> io::Result<File> {
         let location = self.stored(location);
-        let base = self.base(location.area)?;
+        let (base, inside) = match self.in_place.get(&location.path) {
+            Some(source) if location.area == Area::Folder => (source.as_path(), Path::new("")),
+            _ => (self.base(location.area)?, location.path.as_path()),
+        };
         let (directory, path) = match (base.parent(), base.file_name()) {
-            (Some(parent), Some(name)) if location.path.as_os_str().is_empty() => {
+            (Some(parent), Some(name)) if inside.as_os_str().is_empty() => {
                 (parent, Path::new(name))
             }
-            _ => (base, &*location.path),
+            _ => (base, inside),
         };
         tree::open_file(File::open(directory)?.as_fd(), path)
     }

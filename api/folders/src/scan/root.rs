@@ -40,9 +40,18 @@ pub fn is_project(directory: &Path) -> bool {
     if contains_home(directory) {
         return !is_withheld_home(directory);
     }
-    // An agent does not have the user's `HOME`.
-    let owner = User::from_uid(Uid::from_raw(metadata.uid())).ok().flatten();
-    !owner.and_then(|it| it.dir.canonicalize().ok()).is_some_and(|it| it.starts_with(directory))
+    !home_of_owner(&metadata).is_some_and(|home| home.starts_with(directory))
+}
+
+/// Whether a directory is the home of this process's user, or of its own owner.
+pub fn is_home(directory: &Path) -> bool {
+    let of_owner = directory.metadata().ok().as_ref().and_then(home_of_owner);
+    [home(), of_owner].into_iter().flatten().any(|home| home == directory)
+}
+
+/// An agent does not have the user's `HOME`.
+fn home_of_owner(metadata: &std::fs::Metadata) -> Option<PathBuf> {
+    User::from_uid(Uid::from_raw(metadata.uid())).ok()??.dir.canonicalize().ok()
 }
 
 fn home() -> Option<PathBuf> {

@@ -36,15 +36,16 @@ pub struct ModelOutput {
 }
 
 impl ModelOutput {
-    /// Corrects the origin of a run's files, of which `writers` have written some or all.
+    /// Corrects the origin of a run's files, of which `writers` have written some or all. Each
+    /// comes with the first of its paths.
     pub fn credit(
         &mut self,
         state: &State,
         namespace: &Namespace,
-        writers: Vec<Maker>,
+        writers: Vec<(Maker, Vec<String>)>,
         has_own_files: bool,
     ) {
-        if writers.is_empty() {
+        if writers.is_empty() && has_own_files {
             return;
         }
         let source = std::mem::take(&mut self.origin.source);
@@ -52,15 +53,17 @@ impl ModelOutput {
             self.origin = VersionOrigin::default();
             self.best = None;
         }
-        if let ([writer], false) = (&writers[..], has_own_files) {
+        if let ([(writer, _)], false) = (&writers[..], has_own_files) {
             let job = state.job_by_uid(&Uid(writer.uid.clone())).and_then(|id| state.job(id));
             // What a job of another namespace has run is not for this one to see.
             if let Some(job) = job.filter(|job| job.key.namespace == *namespace) {
                 self.origin = origin_of_files(state, job);
             }
             self.origin.job.get_or_insert_with(|| writer.clone());
-        } else {
-            let names = Vec::from_iter(writers.into_iter().map(|writer| writer.name));
+        } else if !writers.is_empty() {
+            let names =
+                writers.iter().map(|(run, paths)| format!("{} ({})", run.name, paths.join(", ")));
+            let names = Vec::from_iter(names);
             self.origin.inputs.insert("files-of-other-runs".into(), names.join(" "));
         }
         complete(&mut self.origin, &source);
@@ -75,6 +78,8 @@ pub enum OutputFiles {
         job: JobId,
         location: ModelLocation,
         other_runs: OtherRuns,
+        /// Whether the job's node looks the location up in its list of the run's outputs.
+        is_listed: bool,
     },
     /// `path` in a checkpoint. Each of the job's nodes may have only some shards, in any of the
     /// `folders`.
@@ -175,9 +180,9 @@ fn last_unrepeated_step(spans: &[Span], checkpoint: CheckpointId) -> Option<Trai
 
 fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<ModelOutput, ModelError> {
     let job = outputs::find_job(scope, name)?;
-    let location = outputs::job_output(scope, name, path)?.location;
-    let files =
-        OutputFiles::JobFile { job: job.id, location, other_runs: OtherRuns::for_name(name) };
+    let (location, is_listed) = outputs::job_output(scope, name, path)?;
+    let other_runs = OtherRuns::for_name(name);
+    let files = OutputFiles::JobFile { job: job.id, location, other_runs, is_listed };
     let best = checkpoint(scope, name, Some(BEST_PIN), "").ok().map(Box::new);
     Ok(ModelOutput { origin: origin_of_files(scope.state, job), files, best })
 }

@@ -96,16 +96,25 @@ pub(super) fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<Place
     in_working_directory(scope, job, path)
 }
 
-/// Like [`job_file`], for a reader that asks the job's node. The location is a relative path if
-/// that node knows where the outputs of a run in place are.
-pub(super) fn job_output(scope: Scope<'_>, name: &str, path: &str) -> Result<Place, ModelError> {
+/// Like [`job_file`], for a reader that asks the job's node. Also returns whether the location is a
+/// path that this node looks up in its list of the run's outputs.
+pub(super) fn job_output(
+    scope: Scope<'_>,
+    name: &str,
+    path: &str,
+) -> Result<(ModelLocation, bool), ModelError> {
     let job = find_job(scope, name)?;
-    let inside = join(working_directory(job), path);
-    if scope.state.ended_run(job.id).is_none() || inside.starts_with('/') || inside.contains("..") {
-        return job_file(scope, name, path);
+    let inside =
+        if path.starts_with('/') { path.into() } else { join(working_directory(job), path) };
+    let has_stopped_in_place = job.folder_in_place().is_some()
+        && !scope.state.has_live_replicas(job.id)
+        && !inside.starts_with('/')
+        && !inside.contains("..");
+    if !has_stopped_in_place && scope.state.outputs_at(job, path).is_empty() {
+        return Ok((job_file(scope, name, path)?.location, false));
     }
     scope.state.check_output(job, name, path)?;
-    Ok(ModelLocation::Path(inside).into())
+    Ok((ModelLocation::Path(inside), true))
 }
 
 /// Locates a folder that rank 0 of a job may still write to.

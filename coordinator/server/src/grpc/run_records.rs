@@ -158,12 +158,16 @@ pub(super) async fn describe(
     let namespace = namespace(&run.namespace)?;
     ObjectType::named(&run.kind)?.authorize(&caller, "get", &run.name, Some(&namespace))?;
     let (id, _) = context.find(&run.kind, &run.namespace, &run.name).await?;
-    let reply = context.render(move |state| {
+    let described = context.render(move |state| {
         let job = state.job(id).ok_or_else(deleted)?;
         let description = muster_runs::describe(state, &caller, job, &store).map_err(internal)?;
-        Ok(wire::DescribeRunReply { json: serde_json::to_vec(&description).map_err(internal)? })
+        Ok::<_, Status>((description, state.clone()))
     });
-    reply.await?
+    let (mut description, state) = described.await??;
+    if description.observation.is_some() {
+        description.set_outputs(muster_runs::outputs::current(&state, &context.calls, id).await);
+    }
+    Ok(wire::DescribeRunReply { json: serde_json::to_vec(&description).map_err(internal)? })
 }
 
 pub(super) async fn compare(

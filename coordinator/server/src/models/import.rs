@@ -163,8 +163,9 @@ impl<'a> Importer<'a> {
         warnings: &mut Vec<String>,
     ) -> Result<(Imported, VersionOrigin), ImportError> {
         let files = match &output.files.clone() {
-            OutputFiles::JobFile { job, location, other_runs } => {
-                let (files, writers) = self.job_file(*job, location, *other_runs, warnings).await?;
+            OutputFiles::JobFile { job, location, other_runs, is_listed } => {
+                let (files, writers) =
+                    self.job_file(*job, location, *other_runs, *is_listed, warnings).await?;
                 writers.credit(self.state, namespace, &mut output);
                 files
             }
@@ -211,19 +212,22 @@ impl<'a> Importer<'a> {
         job: JobId,
         location: &ModelLocation,
         other_runs: OtherRuns,
+        is_listed: bool,
         warnings: &mut Vec<String>,
     ) -> Result<(Files, Writers), ImportError> {
         let first = self.sources(job, location, "")?.into_iter().next();
         let first = first.ok_or(ImportError::OutOfReach)?;
         let nodes = self.context.calls.nodes_with_outputs(self.state, job, None, other_runs);
         // All nodes see any other location alike, and older agents only send archives.
-        let is_listed = matches!(location, ModelLocation::JobFolder { .. })
-            || matches!(location, ModelLocation::Path(path) if !path.starts_with('/'));
+        let is_listed = is_listed || matches!(location, ModelLocation::JobFolder { .. });
         let (true, Ok(nodes)) = (is_listed, nodes) else {
             return Ok((self.read(first).await?, Writers::default()));
         };
 
-        let path = first.request.files.map(|files| files.path).unwrap_or_default();
+        let path = match location {
+            ModelLocation::Path(path) if path.starts_with('/') => path.clone(),
+            _ => first.request.files.map(|files| files.path).unwrap_or_default(),
+        };
         let listing = nodes.list_path(Path::new(&path)).await.map_err(io::Error::other)?;
         listing.require_complete().map_err(io::Error::other)?;
         warnings.extend(listing.warnings());

@@ -1,4 +1,4 @@
-//! Finds the other runs that have written the files at the address of a run in place.
+//! Finds the other runs that have written the files at the address of a run.
 
 use std::io;
 use std::path::Path;
@@ -13,14 +13,15 @@ use muster_state::State;
 /// Who has written some files, according to their node.
 #[derive(Debug, Default)]
 pub(crate) struct Writers {
-    other_runs: Vec<Maker>,
+    other_runs: Vec<(Maker, Vec<String>)>,
     has_no_own_files: bool,
 }
 
 impl Writers {
     pub(super) fn of(listing: &Listing) -> Self {
         let runs = listing.other_runs.iter().cloned();
-        let other_runs = runs.map(|run| Maker { name: run.name, uid: run.uid }).collect();
+        let other_runs =
+            runs.map(|run| (Maker { name: run.name, uid: run.uid }, run.paths)).collect();
         Self { other_runs, has_no_own_files: listing.has_no_own_files }
     }
 
@@ -30,16 +31,18 @@ impl Writers {
         state: &State,
         files: &OutputFiles,
     ) -> io::Result<Self> {
-        let OutputFiles::JobFile { job, location: ModelLocation::Path(path), other_runs } = files
+        let OutputFiles::JobFile {
+            job,
+            location: ModelLocation::Path(path),
+            other_runs,
+            is_listed: true,
+        } = files
         else {
             return Ok(Self::default());
         };
-        // Only the paths in the folder of a run that has ended are relative.
-        if path.starts_with('/') {
-            return Ok(Self::default());
-        }
         let nodes = context.calls.nodes_with_outputs(state, *job, None, *other_runs);
-        let nodes = nodes.map_err(io::Error::other)?;
+        // An agent that cannot list files knows no writers either.
+        let Ok(nodes) = nodes else { return Ok(Self::default()) };
         Ok(Self::of(&nodes.list_path(Path::new(path)).await.map_err(io::Error::other)?))
     }
 

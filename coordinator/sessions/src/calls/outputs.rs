@@ -58,7 +58,7 @@ impl AgentCalls {
         }
 
         // The copies of a run in place move with its logs.
-        if state.ended_run(id).is_some() {
+        if state.ended_run(id).is_some() && !job.has_private_workspace() {
             for holder in holders.nodes.iter_mut().filter(|holder| holder.rank == Rank(0)) {
                 holder.node = state.node_with_logs(job, holder.node);
             }
@@ -199,7 +199,10 @@ impl Agent {
         let replica = replica.filter(|replica| replica.node == holder.node);
         let directory = job.submit_dir.clone().unwrap_or_default();
         let ended_run = if holder.rank == Rank(0) { state.ended_run(job.id) } else { None };
+        let has_stopped = holder.rank == Rank(0) && !state.has_live_replicas(job.id);
+        let completed = state.status(job.id).and_then(|status| status.completed);
         let call = wire::FilesCall {
+            stopped_ms: has_stopped.then(|| completed.map_or(0, |at| at.0)),
             run_ended_ms: ended_run.map_or(0, |run| run.ended.0),
             has_unseen_rival: ended_run.is_some_and(|run| run.has_unseen_rival),
             job_uid: job.uid.to_string(),

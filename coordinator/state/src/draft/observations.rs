@@ -84,12 +84,22 @@ impl Draft<'_> {
     /// when this run is deleted.
     fn notify_earlier_runs(&mut self, id: JobId, outputs: &[Output]) {
         let job = self.expect_job(id).clone();
-        let Some(folder) = job.folder_in_place() else { return };
         let base = self.base;
+        // A private run names what it writes through links as a run in place does.
+        let has_private_runs = self.supports(Feature::SharedOutputs);
+        let is_in_folder = |job: &Job| {
+            job.folder_in_place().is_some()
+                || has_private_runs && (job.id == id || base.ended_run(job.id).is_some())
+        };
+        if !is_in_folder(&job) {
+            return;
+        }
         let jobs = base.tables().jobs.iter().rev().map(|(_, other)| other);
         let others = jobs.filter(|other| {
             other.id != id
-                && other.folder_in_place() == Some(folder)
+                && other.submit_dir.as_deref().map(Path::new)
+                    == job.submit_dir.as_deref().map(Path::new)
+                && is_in_folder(other)
                 && base.status(other.id).is_some_and(|status| status.started.is_some())
                 && !base.has_live_replicas(other.id)
         });

@@ -250,6 +250,7 @@ impl History {
             started_ns: it.started,
             ended_ns: it.ended,
             journal: Journal::parse(&it.journal),
+            places: vec!["".into()],
         }));
         let mut outputs = Vec::new();
         for (path, (_, modified_ns)) in self.models.iter().filter(|(_, it)| it.1 >= run.started) {

@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_folders::outputs::{self, Workspace};
+use muster_folders::outputs::{self, RunFiles, Workspace};
 use muster_folders::tree::chunks::{CHUNK_BYTES, ChunkWriter};
 use muster_model::observation::OtherRuns;
 use muster_model::{Namespace, Timestamp};
@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 
 use super::logs;
 use super::step_folders::StepFolders;
-use crate::runtime::{LogError, LogQuery, RunPath, Runtime, WorkingFolder, var_tmp_folder};
+use crate::runtime::{LogError, LogQuery, Runtime, StoppedRun, WorkingFolder, var_tmp_folder};
 
 const TMP_PATH: &str = "/tmp";
 const VAR_TMP_PATH: &str = "/var/tmp";
@@ -71,23 +71,21 @@ fn answer(
         }
     }
 
-    let mut header = wire::OutputsHeader::default();
-    if let Some(path) = &mut path
+    let mut files = RunFiles::default();
+    if let Some(question) = &call.outputs
         && is_workspace
-        && call.run_ended_ms > 0
-        && path.is_relative()
-        && !path.starts_with(TMP_FOLDER)
+        && let Some(run) = stopped_run(&call, &wanted, &query, &folder)
     {
-        let ended = Timestamp(call.run_ended_ms);
-        let has_unseen_rival = call.has_unseen_rival;
-        let other_runs =
-            if call.accepts_other_runs { OtherRuns::Accepted } else { OtherRuns::Refused };
-        let request =
-            RunPath { job: &query.job, folder: &folder, path, ended, has_unseen_rival, other_runs };
-        let files = runtime.files_of_run(&request)?;
-        workspace.folder = files.folder;
-        *path = files.path;
-        header = files.header;
+        match (question.operation(), &path) {
+            (Operation::Written, _) => {
+                serde_json::to_writer(&mut writer, &runtime.outputs_of_run(&run)?)?;
+                return io::Write::flush(&mut writer);
+            }
+            (Operation::Remove, _) => {}
+            (_, Some(path)) if path.starts_with(TMP_FOLDER) => {}
+            (_, None) if !question.with_files_in_place => {}
+            (_, path) => files = runtime.files_of_run(&run, path.as_deref())?,
+        }
     }
 
     muster_privileges::access_files(folder.rights.as_ref(), || match call.outputs {
@@ -99,10 +97,32 @@ fn answer(
         Some(question) => {
             let path = path.map(|path| path.into_os_string().into_encoded_bytes());
             let question = wire::OutputsQuestion { path, ..question };
-            outputs::answer_for_run(&workspace, question, header, &mut writer)
+            outputs::answer_for_run(&workspace, question, files, &mut writer)
         }
         None => archive::write(&workspace, &path.unwrap_or_default(), &wanted, &mut writer),
     })?
+}
+
+/// Returns `None` while the job may still write. A coordinator of 0.6 says that a job has stopped
+/// only if this node has reported its outputs.
+fn stopped_run<'a>(
+    call: &wire::FilesCall,
+    wanted: &'a wire::FilesWanted,
+    query: &'a LogQuery,
+    folder: &'a WorkingFolder,
+) -> Option<StoppedRun<'a>> {
+    let is_reported = call.run_ended_ms > 0;
+    let ended_ms = if is_reported { call.run_ended_ms } else { call.stopped_ms? };
+    Some(StoppedRun {
+        job: &query.job,
+        generation: query.generation,
+        submitted: Path::new(&wanted.directory),
+        folder,
+        ended: (ended_ms > 0).then_some(Timestamp(ended_ms)),
+        is_reported,
+        has_unseen_rival: call.has_unseen_rival,
+        other_runs: if call.accepts_other_runs { OtherRuns::Accepted } else { OtherRuns::Refused },
+    })
 }
 
 /// Returns the folder in which the job runs on this node.

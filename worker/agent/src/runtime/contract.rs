@@ -153,11 +153,26 @@ pub trait Runtime: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Finds the files that a run in place had at a path when it ended. Blocks.
+    /// Finds the files that a run has written at a path, or else all of a run in place. Blocks.
     ///
     /// # Errors
     /// When neither its folder nor the node's copies have them.
-    fn files_of_run(&self, _request: &RunPath<'_>) -> io::Result<RunFiles> {
+    fn files_of_run(
+        &self,
+        _run: &StoppedRun<'_>,
+        _path: Option<&Path>,
+    ) -> io::Result<muster_folders::outputs::RunFiles> {
+        Ok(muster_folders::outputs::RunFiles::default())
+    }
+
+    /// Returns a summary of what a run has written in the user's folders. Blocks.
+    ///
+    /// # Errors
+    /// When the node has no list of that.
+    fn outputs_of_run(
+        &self,
+        _run: &StoppedRun<'_>,
+    ) -> io::Result<Vec<muster_folders::outputs::Entry>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -324,25 +339,20 @@ impl Events {
     }
 }
 
-/// A path that is asked of a run in place that has ended.
+/// A run whose replicas have stopped, and whose files in the user's folders are asked for.
 #[derive(Debug)]
-pub struct RunPath<'a> {
+pub struct StoppedRun<'a> {
     pub job: &'a Uid,
+    /// That of the replica on this node.
+    pub generation: Option<muster_model::Generation>,
+    /// The directory from which it was submitted.
+    pub submitted: &'a Path,
     pub folder: &'a WorkingFolder,
-    pub path: &'a Path,
-    /// When its last replica has exited.
-    pub ended: muster_model::Timestamp,
+    /// When its last replica has exited, if that is known.
+    pub ended: Option<muster_model::Timestamp>,
+    /// Whether this node has reported its outputs to the coordinator.
+    pub is_reported: bool,
     /// Whether a job that this node has not observed ran in its folder at the same time.
     pub has_unseen_rival: bool,
     pub other_runs: muster_model::observation::OtherRuns,
-}
-
-/// Where the files of a [`RunPath`] are.
-#[derive(Debug)]
-pub struct RunFiles {
-    pub folder: PathBuf,
-    /// Relative to `folder`.
-    pub path: PathBuf,
-    /// What the reader is told about their writers.
-    pub header: muster_proto::v1::OutputsHeader,
 }

@@ -224,8 +224,19 @@ impl Runtime for ProcessRuntime {
         Ok((directory::is_safe_component(&job.0) && path.try_exists()?).then_some(path))
     }
 
-    fn files_of_run(&self, request: &super::RunPath<'_>) -> io::Result<super::RunFiles> {
-        observed_run::find_files(&self.shared, request)
+    fn files_of_run(
+        &self,
+        run: &super::StoppedRun<'_>,
+        path: Option<&Path>,
+    ) -> io::Result<muster_folders::outputs::RunFiles> {
+        observed_run::find_files(&self.shared, run, path)
+    }
+
+    fn outputs_of_run(
+        &self,
+        run: &super::StoppedRun<'_>,
+    ) -> io::Result<Vec<muster_folders::outputs::Entry>> {
+        observed_run::list_outputs(&self.shared, run)
     }
 
     fn is_running(&self, query: &LogQuery) -> bool {

@@ -1,4 +1,5 @@
-//! Observes what a run in place reads and writes in the user's folder (ADR 88).
+//! Observes what a run reads and writes in the user's folders (ADR 88). For a private run, that is
+//! only what it writes through links and by absolute paths.
 //!
 //! The user's files, and those in the job's directories, are opened with the job's rights.
 
@@ -8,8 +9,10 @@ mod ledger;
 mod locating;
 mod originals;
 mod outputs;
+mod places;
+mod searching;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +22,7 @@ use std::time::Duration;
 
 use muster_agent_core::Update;
 use muster_folders::outputs::{current_time, modification_time};
-use muster_model::observation::{MAX_LISTED, Observation, RunReport};
+use muster_model::observation::{MAX_LISTED, Observation, Output, RunReport};
 use muster_model::{Generation, RunNumber, Uid};
 use muster_outputs::in_place::{FILE_CLOCK_LAG_NS, Journal, MAX_JOURNAL_BYTES, Rival, summarize};
 use muster_privileges::{Confinement, access_files, untrusted};
@@ -29,11 +32,13 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use self::code::Sources;
-use self::copies::{Copies, Copying};
+use self::copies::{Copies, Copying, Failed};
 use self::ledger::Ledger;
-pub(super) use self::locating::find_files;
-use super::directory;
+pub(super) use self::locating::{find_files, list_outputs};
+use self::outputs::{names_of, not_kept_warning};
+use self::places::{Places, are_nested, overlap};
 use super::shared::{Key, Shared};
+use super::{directory, folder};
 use crate::runtime::contract::EventKind;
 
 /// A file system that hangs must not keep a replica from ending.
@@ -44,22 +49,29 @@ const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fro
 /// How long the end of a successful run waits for its copies. Its user may move the files next.
 const COPY_PATIENCE: Duration = Duration::from_secs(1);
 const MAX_RIVALS: usize = 256;
+/// How many ended runs are remembered for what they have written by absolute paths.
+const MAX_DISTANT_WRITERS: usize = 32;
 
-/// The runs in place on this node.
+/// The runs on this node.
 #[derive(Default)]
 pub(super) struct ObservedRuns {
     running: Mutex<Vec<Weak<Run>>>,
-    copying: Arc<Copying>,
+    /// The latest runs that have written outside their own places, the oldest first.
+    distant_writers: Mutex<VecDeque<(Uid, Rival)>>,
+    copying: Copying,
 }
 
-/// One generation of a run in place.
+/// One generation of a run.
 struct Run {
     job: Uid,
     name: String,
     number: Option<RunNumber>,
     generation: Generation,
-    /// The directory from which it was submitted, without links.
-    folder: PathBuf,
+    places: Places,
+    /// Whether its outputs are listed and copied. Otherwise only its times are recorded.
+    is_observed: bool,
+    /// The directory that a repetition sees through an overlay.
+    overlaid: Option<PathBuf>,
     /// The directory in which its Python processes note what they open.
     opened: PathBuf,
     rights: Option<Confinement>,
@@ -95,9 +107,10 @@ impl Watch {
         launch: &Launch,
         is_adopted: bool,
     ) -> Option<Self> {
-        if !launch.spec.observes_run() {
+        if !launch.spec.is_first_of_run() {
             return None;
         }
+        let is_observed = launch.spec.observes_run();
         let reporter = shared;
         let shared = Arc::clone(shared);
         let launch = launch.clone();
@@ -106,13 +119,17 @@ impl Watch {
             else {
                 return Ok(None);
             };
-            let ledger = Ledger::read(&shared.data, &run.folder)?;
-            if is_adopted {
+            if is_adopted || !run.is_observed || run.places.roots().is_empty() {
                 return Ok(Some((Self { shared, key, run, sources: None }, [None, None])));
             }
-            let sources = Sources::read(&shared, &run, &ledger).map(Arc::new);
+            let ledger = Ledger::read(&shared.data, &run.places.folder)?;
+            let is_in_place = run.places.copy.is_none();
+            let sources = is_in_place.then(|| Sources::read(&shared, &run, &ledger));
+            let sources = sources.flatten().map(Arc::new);
             let notices = run.access(|| {
-                if let Err(error) = originals::stage(&shared, &run, &launch.spec, &ledger) {
+                if is_in_place
+                    && let Err(error) = originals::stage(&shared, &run, &launch.spec, &ledger)
+                {
                     warn!(%error, "cannot copy the files that a manifest names");
                 }
                 [outputs::replaced_warning(&shared, &run, &ledger), ledger.warning_for(&run)]
@@ -122,7 +139,9 @@ impl Watch {
         let Some(begun) = begun.await else {
             let text = "the node cannot observe this run, so its code is not checked and its \
                 outputs are not copied; the agent's log says why";
-            reporter.emit(key, EventKind::Notice { text: text.to_owned() }).await;
+            if is_observed {
+                reporter.emit(key, EventKind::Notice { text: text.to_owned() }).await;
+            }
             return None;
         };
         let (watch, notices) = begun?;
@@ -165,14 +184,30 @@ impl Watch {
         let sources = self.sources.clone();
         let finished =
             in_background(SCAN_TIMEOUT, move || run.end(&shared, sources.as_deref(), has_run));
-        let Some((report, notices, copies)) = finished.await else { return };
+        let Some(Ended { report, outputs, mut notices, copies }) = finished.await else {
+            let text = "the node cannot list the outputs of this run, so no copy is kept, and the \
+                next run may overwrite them; the agent's log says why";
+            return self.notify(self.run.is_observed.then(|| text.to_owned())).await;
+        };
 
-        let copied = copies.start(&self.shared);
-        self.send(report).await;
-        self.notify(notices).await;
-        if has_succeeded {
-            let _ = tokio::time::timeout(COPY_PATIENCE, copied).await;
+        let copied = copies.start();
+        let patience = if has_succeeded { COPY_PATIENCE } else { Duration::ZERO };
+        let mut lacking = None;
+        if outputs.iter().any(|output| output.is_kept)
+            && let Ok(Ok(failed)) = tokio::time::timeout(patience, copied).await
+        {
+            let lacking = lacking.insert(BTreeSet::new());
+            if let Some(Failed { outputs, error }) = failed {
+                let warn = |names: String| not_kept_warning(&names, &error.to_string());
+                notices.extend(names_of(&outputs).map(warn));
+                lacking.extend(outputs.into_iter().map(|output| output.path));
+            }
         }
+        let is_durable = |it: &Output| lacking.as_ref().is_some_and(|all| !all.contains(&it.path));
+        if let Some(report) = self.run.with_outputs(report, outputs, is_durable) {
+            self.send(report).await;
+        }
+        self.notify(notices).await;
     }
 
     async fn send(&self, report: RunReport) {
@@ -186,6 +221,17 @@ impl Watch {
     }
 }
 
+/// What is known when a run has ended.
+struct Ended {
+    /// Without the outputs.
+    report: RunReport,
+    /// Their `is_kept` says which are to be copied.
+    outputs: Vec<Output>,
+    /// For the user.
+    notices: Vec<String>,
+    copies: Copies,
+}
+
 /// How a replica was found when this agent started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
@@ -196,12 +242,15 @@ pub(super) enum Found {
 }
 
 /// Lists and copies the outputs of the replicas that have ended while no agent ran, and returns
-/// their reports.
+/// their reports. It also continues the copies that were interrupted.
 pub(super) async fn end_unseen(
     shared: &Arc<Shared>,
     mut replicas: Vec<(Launch, Found)>,
 ) -> BTreeMap<Key, RunReport> {
-    replicas.retain(|(launch, _)| launch.spec.observes_run());
+    let resuming = Arc::clone(shared);
+    in_background(SCAN_TIMEOUT, move || copies::resume(&resuming)).await;
+
+    replicas.retain(|(launch, _)| launch.spec.is_first_of_run());
     if replicas.iter().all(|(_, found)| *found == Found::Running) {
         return BTreeMap::new();
     }
@@ -218,14 +267,14 @@ pub(super) async fn end_unseen(
 
         let mut reports = BTreeMap::new();
         for (key, run) in runs.iter().filter(|(_, run)| run.found != Some(Found::Running)) {
-            let ended = Arc::clone(run).end(&shared, None, true).inspect_err(log);
-            let Ok((report, notices, copies)) = ended else { continue };
+            let ended = run.end(&shared, None, true).inspect_err(log);
+            let Ok(Ended { report, outputs, notices, copies }) = ended else { continue };
             // No event may follow an exit.
             for notice in notices {
                 warn!(job = run.name, notice);
             }
-            drop(copies.start(&shared));
-            reports.insert(*key, report);
+            drop(copies.start());
+            reports.extend(run.with_outputs(report, outputs, |_| false).map(|it| (*key, it)));
         }
         for (_, run) in runs {
             run.unregister(&shared);
@@ -255,10 +304,20 @@ impl Run {
         let Ok(folder) = access_files(rights.as_ref(), || submitted.canonicalize())? else {
             return Ok(None);
         };
+        let options = spec.role.pod.options();
+        let mut copy = None;
+        if options.folder().is_some() {
+            copy = Some(folder::working_folder(&shared.data, &spec.job_uid, submitted)?.path);
+        }
+        let (places, overlaid) = access_files(rights.as_ref(), || {
+            let project = || muster_folders::repository_of(&folder).unwrap_or(&folder).to_owned();
+            (Places::find(&folder, copy.as_deref()), options.protects_original().then(project))
+        })?;
         let is_adopted = found.is_some();
+
         let runs = &shared.observed_runs;
         if !is_adopted {
-            runs.copying.wait_for(|job, other| *job != spec.job_uid && are_nested(&folder, other));
+            runs.copying.wait_for_others(&spec.job_uid, &places.all());
         }
 
         let replica = shared.data.replica(&directory::name(spec));
@@ -274,7 +333,9 @@ impl Run {
             name: spec.job.name.to_string(),
             number: spec.run,
             generation: spec.fence.generation,
-            folder,
+            places,
+            is_observed: spec.observes_run(),
+            overlaid,
             opened: replica.join(TRAINING_DIR).join(OPENED_DIR),
             rights,
             started_ns: if is_adopted { record::launch_time_ns(&replica)? } else { current_time() },
@@ -288,10 +349,11 @@ impl Run {
             has_forgotten_rivals: is_adopted.into(),
         });
 
+        let roots = run.places.roots();
         let mut running = runs.running.lock();
         running.retain(|it| it.strong_count() > 0);
         for other in running.iter().filter_map(Weak::upgrade) {
-            if other.job != run.job && are_nested(&other.folder, &run.folder) {
+            if other.job != run.job && overlap(&other.places.roots(), &roots) {
                 other.add_rival(&run);
                 run.add_rival(&other);
             }
@@ -300,31 +362,56 @@ impl Run {
         Ok(Some(run))
     }
 
-    /// Returns the last report, notices for the user, and the copies to make. Blocks.
+    /// Lists the outputs, and plans their copies. Blocks.
     fn end(
-        self: Arc<Self>,
-        shared: &Shared,
+        &self,
+        shared: &Arc<Shared>,
         sources: Option<&Sources>,
         has_run: bool,
-    ) -> io::Result<(RunReport, Vec<String>, Copies)> {
-        let journal = self.journal();
+    ) -> io::Result<Ended> {
         let ended_ns = self.unseen_exit_ns.unwrap_or_else(current_time);
-        let trace = Rival { started_ns: self.started_ns, ended_ns: Some(ended_ns), journal };
+        let trace = Rival { ended_ns: Some(ended_ns), ..self.as_rival() };
         *self.trace.lock() = Some(trace.clone());
 
-        let mut report = match sources {
-            Some(sources) => sources.report(&self, &trace.journal, true)?,
+        let report = match sources {
+            Some(sources) => sources.report(self, &trace.journal, true)?,
             None => self.empty_report(),
         };
         let journal = has_run.then_some(&trace.journal);
-        let mut listed = outputs::list(shared, &self, journal, sources, ended_ns)?;
+        let mut listed = outputs::list(shared, self, journal, sources, ended_ns)?;
         listed.notices.extend(sources.and_then(|sources| sources.lacking_warning(&trace.journal)));
-        let replaced = self.access(|| originals::give_back(shared, &self)).flatten();
+        let replaced = self.access(|| originals::give_back(shared, self)).flatten();
         listed.notices.extend(replaced.unwrap_or_else(|error| {
             Some(format!("the earlier versions of the files that it changed are lost: {error}"))
         }));
-        report.observation.outputs = Some(summarize(listed.outputs.clone(), MAX_LISTED));
-        Ok((report, listed.notices, copies::prepare(shared, self, listed.outputs)))
+
+        let is_distant = |it: &Output| !self.places.contains(&self.places.folder.join(&it.path));
+        if listed.outputs.iter().any(is_distant) {
+            let mut writers = shared.observed_runs.distant_writers.lock();
+            writers.push_back((self.job.clone(), trace));
+            if writers.len() > MAX_DISTANT_WRITERS {
+                writers.pop_front();
+            }
+        }
+        let copies = copies::prepare(shared, self, &listed.outputs);
+        Ok(Ended { report, outputs: listed.outputs, notices: listed.notices, copies })
+    }
+
+    /// Completes the last report. Returns `None` if there is nothing to tell the coordinator.
+    fn with_outputs(
+        &self,
+        mut report: RunReport,
+        mut outputs: Vec<Output>,
+        is_durable: impl Fn(&Output) -> bool,
+    ) -> Option<RunReport> {
+        if !self.is_observed || self.places.copy.is_some() && outputs.is_empty() {
+            return None;
+        }
+        for output in &mut outputs {
+            output.is_kept &= is_durable(output);
+        }
+        report.observation.outputs = Some(summarize(outputs, MAX_LISTED));
+        Some(report)
     }
 
     fn unregister(&self, shared: &Shared) {
@@ -342,23 +429,43 @@ impl Run {
         rivals.push(Arc::clone(rival));
     }
 
-    /// Returns the runs that were in the folder during this one. Blocks.
-    fn rivals(&self, ledger: &Ledger) -> Vec<Rival> {
+    /// Returns what other runs need to know of this one. Blocks.
+    fn as_rival(&self) -> Rival {
+        let trace = self.trace.lock().clone();
+        trace.unwrap_or_else(|| Rival {
+            started_ns: self.started_ns,
+            ended_ns: self.unseen_exit_ns,
+            journal: self.journal(),
+            places: self.places.roots(),
+        })
+    }
+
+    /// Returns the runs that were in the same places during this one. If it has written elsewhere,
+    /// which `is_far` says, any run of the node may have been there too. Blocks.
+    fn rivals(&self, shared: &Shared, ledger: &Ledger, is_far: bool) -> Vec<Rival> {
         let mut rivals = Vec::new();
-        let runs = self.rivals.lock().clone();
+        let mut runs = self.rivals.lock().clone();
+        if is_far {
+            let all = &shared.observed_runs;
+            let running = Vec::from_iter(all.running.lock().iter().filter_map(Weak::upgrade));
+            runs.extend(running.into_iter().filter(|run| run.job != self.job));
+            let ended = all.distant_writers.lock();
+            rivals.extend(ended.iter().filter(|(job, _)| *job != self.job).map(|it| it.1.clone()));
+        }
+        let folder = &self.places.folder;
         for run in runs {
-            let running = || Rival {
-                started_ns: run.started_ns,
-                ended_ns: run.unseen_exit_ns,
-                journal: run.journal(),
-            };
-            let trace = run.trace.lock().clone();
-            rivals.push(trace.unwrap_or_else(running));
+            let mut rival = run.as_rival();
+            // A run in a subdirectory may write to `..`.
+            if run.places.copy.is_none() && are_nested(&run.places.folder, folder) {
+                rival.places.push(folder.clone());
+            }
+            rivals.push(rival);
         }
         if self.has_forgotten_rivals.load(Ordering::Relaxed) {
             // Anybody may have written since a replica was lost.
             let ended_ns = (self.found != Some(Found::Lost)).then_some(ledger.last_end_ns);
-            rivals.push(Rival { started_ns: 0, ended_ns, journal: Journal::default() });
+            let places = self.places.roots();
+            rivals.push(Rival { started_ns: 0, ended_ns, journal: Journal::default(), places });
         }
 
         // The kernel's clock for files lags.
@@ -373,6 +480,10 @@ impl Run {
         let read = || untrusted::read(&self.opened.join(JOURNAL_FILE), MAX_JOURNAL_BYTES as u64);
         let mut journal = Journal::parse(&self.access(read).flatten().unwrap_or_default());
         journal.sees_all_imports = self.is_python;
+        journal.retain_writes(|path| {
+            let is_overlaid = self.overlaid.as_ref().is_some_and(|it| path.starts_with(it));
+            !self.places.is_private(path) && (!is_overlaid || self.places.contains(path))
+        });
         journal
     }
 
@@ -389,10 +500,6 @@ impl Run {
     fn access<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         access_files(self.rights.as_ref(), work)
     }
-}
-
-fn are_nested(a: &Path, b: &Path) -> bool {
-    a.starts_with(b) || b.starts_with(a)
 }
 
 /// After a failure, the record says that the run was not observed.

@@ -32,15 +32,15 @@ impl Sources {
         // An account must not get the digests of files that it cannot read.
         let cache = match &run.rights {
             Some(_) => shared.data.logs_of(&run.job).join("sources.json"),
-            None => ledger::file_of(&shared.data, &run.folder, "sources"),
+            None => ledger::file_of(&shared.data, &run.places.folder, "sources"),
         };
         let read = || {
-            let root = source_root(&run.folder)?;
+            let root = source_root(&run.places.folder)?;
             let at_start = SourcesAtStart::read(&root, &cache);
             let at_start = at_start.inspect_err(|error| debug!(%error, "no sources")).ok()?;
             let mut earlier_outputs = BTreeMap::new();
             for path in at_start.files().map(|path| root.join(path)) {
-                if let Some(entry) = ledger.current_entry(&run.folder, &path) {
+                if let Some(entry) = ledger.current_entry(&run.places.folder, &path) {
                     earlier_outputs.insert(path, entry.writer);
                 }
             }

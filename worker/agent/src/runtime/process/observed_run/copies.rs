@@ -1,24 +1,28 @@
-//! Copies the outputs of a run in place, so that later runs can overwrite the originals.
+//! Copies the outputs of a run, so that later runs can overwrite the originals.
 
 use std::cmp::Reverse;
-use std::convert::Infallible;
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use muster_disk::FileSystem;
-use muster_folders::outputs::modification_time;
-use muster_model::Uid;
+use muster_disk::{Durability, FileSystem, write_atomic_private};
+use muster_folders::outputs::{modification_time, with_path};
 use muster_model::observation::{Output, Writer};
-use muster_privileges::untrusted;
+use muster_model::{Generation, Uid};
+use muster_privileges::{Confinement, access_files, untrusted};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use parking_lot::{Condvar, Mutex};
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tracing::warn;
 
-use super::outputs::is_version;
+use super::ledger::Ledger;
+use super::outputs::{RECORD_FILE, is_version};
+use super::places::overlap;
 use super::{Run, Shared};
 use crate::runtime::process::directory::{DataDirectory, create_private};
 use crate::runtime::process::sweep::remove_directory;
@@ -34,18 +38,43 @@ pub(super) const LIMITS: &str = "the limits are 4 GB and 2,500 files for a run, 
 /// A stopping agent finishes the copies, because the originals may not last.
 const COPY: TaskKind = TaskKind { name: "keep-outputs", on_stop: OnStop::Wait, on_end: OnEnd::Log };
 
-/// The runs whose outputs are being copied, with their folders.
+/// The copies that are being made, the oldest first.
 #[derive(Default)]
 pub(super) struct Copying {
-    runs: Mutex<Vec<(Uid, PathBuf)>>,
-    finished: Condvar,
+    queue: Mutex<Vec<Pending>>,
+    changed: Condvar,
+    tickets: AtomicU64,
+}
+
+struct Pending {
+    ticket: u64,
+    job: Uid,
+    /// The directories from which it still reads.
+    places: Vec<PathBuf>,
 }
 
 impl Copying {
-    /// Blocks.
-    pub(super) fn wait_for(&self, is_awaited: impl Fn(&Uid, &Path) -> bool) {
-        let mut runs = self.runs.lock();
-        self.finished.wait_while(&mut runs, |runs| runs.iter().any(|it| is_awaited(&it.0, &it.1)));
+    /// Waits until the copies of a job are durable. Blocks.
+    pub(super) fn wait_for_job(&self, job: &Uid) {
+        self.wait_for(|pending| pending.job == *job);
+    }
+
+    /// Waits until the outputs of other jobs in some directories may be overwritten. Blocks.
+    pub(super) fn wait_for_others(&self, job: &Uid, places: &[PathBuf]) {
+        self.wait_for(|pending| pending.job != *job && overlap(&pending.places, places));
+    }
+
+    pub(super) fn has_job(&self, job: &Uid) -> bool {
+        self.queue.lock().iter().any(|pending| pending.job == *job)
+    }
+
+    fn wait_for(&self, is_awaited: impl Fn(&Pending) -> bool) {
+        self.changed.wait_while(&mut self.queue.lock(), |queue| queue.iter().any(&is_awaited));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Vec<Pending>)) {
+        change(&mut self.queue.lock());
+        self.changed.notify_all();
     }
 }
 
@@ -105,72 +134,197 @@ fn bytes_of_others(data: &DataDirectory, own: &Uid) -> io::Result<u64> {
     Ok(sum)
 }
 
-/// The copies of one run. Until this is dropped, its readers and the next run in its folder wait.
-pub(super) struct Copies {
-    run: Arc<Run>,
-    logs: PathBuf,
+/// What is to be copied. It is stored until that is done, so that the next agent can continue.
+#[derive(Serialize, Deserialize)]
+struct Plan {
+    job: Uid,
+    generation: Generation,
+    folder: PathBuf,
+    /// The folder, and the targets of its links.
+    places: Vec<PathBuf>,
+    rights: Option<Confinement>,
     outputs: Vec<Output>,
-    copying: Arc<Copying>,
 }
 
-pub(super) fn prepare(shared: &Shared, run: Arc<Run>, mut outputs: Vec<Output>) -> Copies {
-    outputs.retain(|output| output.is_kept);
-    let copying = Arc::clone(&shared.observed_runs.copying);
-    copying.runs.lock().push((run.job.clone(), run.folder.clone()));
-    Copies { logs: shared.data.logs_of(&run.job), run, outputs, copying }
+/// The copies of one run. Until this is dropped, its readers wait.
+pub(super) struct Copies {
+    shared: Arc<Shared>,
+    plan: Plan,
+    ticket: u64,
+}
+
+/// The outputs that were to be copied and have no copy, and the first reason.
+pub(super) struct Failed {
+    pub(super) outputs: Vec<Output>,
+    pub(super) error: io::Error,
+}
+
+/// Stores the plan to copy the outputs that [`choose`] has marked. Blocks.
+pub(super) fn prepare(shared: &Arc<Shared>, run: &Run, outputs: &[Output]) -> Copies {
+    let plan = Plan {
+        job: run.job.clone(),
+        generation: run.generation,
+        folder: run.places.folder.clone(),
+        places: run.places.all(),
+        rights: run.rights.clone(),
+        outputs: outputs.iter().filter(|output| output.is_kept).cloned().collect(),
+    };
+    let store = || {
+        create_private(&plans(&shared.data))?;
+        let bytes = serde_json::to_vec(&plan)?;
+        write_atomic_private(&plan.file(&shared.data), &bytes, Durability::Buffered)
+    };
+    if !plan.outputs.is_empty()
+        && let Err(error) = store()
+    {
+        warn!(job = %plan.job, %error, "the copies of a run will not continue after a crash");
+    }
+    Copies::new(shared, plan)
+}
+
+/// Continues the copies that an earlier agent has not finished. Blocks.
+pub(super) fn resume(shared: &Arc<Shared>) -> io::Result<()> {
+    let mut unfinished: Vec<Plan> = Vec::new();
+    for entry in muster_disk::entries(&plans(&shared.data))? {
+        match serde_json::from_slice(&fs::read(entry.path())?) {
+            Ok(plan) => unfinished.push(plan),
+            // A power cut has damaged it. Readers see which copies exist.
+            Err(_) => fs::remove_file(entry.path())?,
+        }
+    }
+    unfinished.sort_by_key(|plan| plan.generation);
+    for plan in unfinished {
+        drop(Copies::new(shared, plan).start());
+    }
+    Ok(())
+}
+
+fn plans(data: &DataDirectory) -> PathBuf {
+    data.in_place().join("plans")
+}
+
+impl Plan {
+    fn file(&self, data: &DataDirectory) -> PathBuf {
+        plans(data).join(format!("{}.{}", self.job, self.generation))
+    }
 }
 
 impl Drop for Copies {
     fn drop(&mut self) {
-        let mut runs = self.copying.runs.lock();
-        if let Some(position) = runs.iter().position(|(job, _)| *job == self.run.job) {
-            runs.remove(position);
-        }
-        self.copying.finished.notify_all();
+        let copying = &self.shared.observed_runs.copying;
+        copying.change(|queue| queue.retain(|pending| pending.ticket != self.ticket));
     }
 }
 
 impl Copies {
-    /// Returns a channel that is closed when the copies are complete.
-    pub(super) fn start(self, shared: &Shared) -> oneshot::Receiver<Infallible> {
-        let (busy, finished) = oneshot::channel();
+    fn new(shared: &Arc<Shared>, plan: Plan) -> Self {
+        let copying = &shared.observed_runs.copying;
+        let ticket = copying.tickets.fetch_add(1, Ordering::Relaxed);
+        let pending = Pending { ticket, job: plan.job.clone(), places: plan.places.clone() };
+        copying.change(|queue| queue.push(pending));
+        Self { shared: Arc::clone(shared), plan, ticket }
+    }
+
+    /// Returns a channel that gets the result once the copies are durable.
+    pub(super) fn start(self) -> oneshot::Receiver<Option<Failed>> {
+        let (sender, finished) = oneshot::channel();
+        let shared = Arc::clone(&self.shared);
         let copying = tokio::task::spawn_blocking(move || {
-            let _busy = busy;
-            if let Err(error) = self.run.access(|| self.write()).flatten() {
-                warn!(job = %self.run.job, %error, "not all outputs of a run in place are kept");
-            }
+            let failed = self.make();
+            drop(self);
+            drop(sender.send(failed));
         });
         shared.tasks.spawn(COPY, copying);
         finished
     }
 
-    /// Replaces the copies of earlier generations, and continues after an error.
-    fn write(&self) -> io::Result<()> {
-        let kept = self.logs.join(KEPT_DIR);
-        if self.outputs.is_empty() {
+    fn make(&self) -> Option<Failed> {
+        let Plan { job, folder, rights, outputs, .. } = &self.plan;
+        let data = &self.shared.data;
+        let copying = &self.shared.observed_runs.copying;
+        copying.wait_for(|pending| pending.job == *job && pending.ticket < self.ticket);
+
+        let logs = data.logs_of(job);
+        let result = access_files(rights.as_ref(), || self.write(&logs)).flatten();
+        // Only a plan with outputs is stored.
+        let _ = fs::remove_file(self.plan.file(data));
+        let error = result.err()?;
+        warn!(%job, %error, "not all outputs of a run are kept");
+
+        let kept = logs.join(KEPT_DIR);
+        let lacking = || outputs.iter().filter(|it| !has_copy(&kept, it)).cloned().collect();
+        let outputs = access_files(rights.as_ref(), lacking).unwrap_or_else(|_| outputs.clone());
+        if let Err(error) = Ledger::add_failed_copies(data, folder, job, &outputs) {
+            warn!(%job, %error, "the next run will not warn of outputs that have no copy");
+        }
+        Some(Failed { outputs, error })
+    }
+
+    /// Replaces the copies of earlier generations, and continues after an error. Only durable files
+    /// get into the directory that readers see.
+    fn write(&self, logs: &Path) -> io::Result<()> {
+        let kept = logs.join(KEPT_DIR);
+        if self.plan.outputs.is_empty() {
             return remove_directory(&kept);
         }
         // This fails if the job has been deleted.
-        let staging = self.logs.join(format!("{KEPT_DIR}-{}", self.run.generation));
-        remove_directory(&staging)?;
-        DirBuilder::new().mode(0o700).create(&staging)?;
+        let staging = logs.join(format!("{KEPT_DIR}-{}", self.plan.generation));
+        if !staging.is_dir() {
+            DirBuilder::new().mode(0o700).create(&staging)?;
+        }
 
         let mut result = Ok(());
-        for output in &self.outputs {
-            let target = staging.join(&output.path);
-            let earlier = kept.join(&output.path);
+        let mut paths = BTreeSet::new();
+        for output in &self.plan.outputs {
             fs::metadata(&staging)?;
-            fs::create_dir_all(target.parent().unwrap_or(&staging))?;
-            if !is_version(&earlier, output.size, output.modified_ns)
-                || fs::hard_link(&earlier, &target).is_err()
-            {
-                let source = self.run.folder.join(&output.path);
-                result = result.and(copy(&source, &target, output.size, output.modified_ns));
+            let place = Output::place_of(output.path.as_ref());
+            match self.stage(output, &staging.join(&place), &kept.join(&place)) {
+                Ok(()) => paths.extend(place.ancestors().map(|path| staging.join(path))),
+                failed => result = result.and(failed),
             }
         }
+        if result.is_ok() {
+            // The next run need not wait for the disk. After a failure, it waits for the ledger.
+            self.shared.observed_runs.copying.change(|queue| {
+                if let Some(own) = queue.iter_mut().find(|it| it.ticket == self.ticket) {
+                    own.places.clear();
+                }
+            });
+        }
+
+        let sync = |path: &Path| File::open(path)?.sync_all().map_err(with_path(path));
+        paths.insert(logs.join(RECORD_FILE));
+        if let Err(error) = paths.iter().rev().try_for_each(|path| sync(path)) {
+            return remove_directory(&staging).and(Err(error));
+        }
         remove_directory(&kept)?;
-        fs::rename(staging, kept).and(result)
+        fs::rename(staging, kept)?;
+        sync(logs).and(result)
     }
+
+    /// Puts one output at `target`, where an interrupted agent may have left all or part of it.
+    fn stage(&self, output: &Output, target: &Path, earlier: &Path) -> io::Result<()> {
+        let is_whole = |path: &Path| is_version(path, output.size, output.modified_ns);
+        let source = self.plan.folder.join(&output.path);
+        // After a power cut, the original is more reliable than a copy that was never synced.
+        if is_whole(target) && !is_whole(&source) {
+            return Ok(());
+        }
+        fs::create_dir_all(target.parent().unwrap_or(target))?;
+        if target.symlink_metadata().is_ok() {
+            fs::remove_file(target)?;
+        }
+        if is_whole(earlier) && fs::hard_link(earlier, target).is_ok() {
+            return Ok(());
+        }
+        copy(&source, target, output.size, output.modified_ns).map_err(with_path(&source))
+    }
+}
+
+/// Whether the directory of a run's copies has an output.
+pub(super) fn has_copy(kept: &Path, output: &Output) -> bool {
+    let copy = kept.join(Output::place_of(output.path.as_ref()));
+    output.files.is_none() && is_version(&copy, output.size, output.modified_ns)
 }
 
 /// Copies one version of a file, or nothing. The kernel shares the blocks instead where the file
@@ -183,7 +337,7 @@ pub(super) fn copy(from: &Path, to: &Path, size: u64, modified_ns: i64) -> io::R
         io::copy(&mut io::Read::take(&source, size), &mut target)?;
         let after = source.metadata()?;
         if after.len() != size || modification_time(&after) != modified_ns {
-            return Err(io::Error::other(format!("{} has changed", from.display())));
+            return Err(io::Error::other("it has changed"));
         }
         target.set_modified(after.modified()?)
     };

@@ -1,109 +1,289 @@
-//! Finds the files that a run in place has written, for a reader after its end.
+//! Finds the files that a run has written in the user's folders, for every reader after its end.
 
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
-use muster_folders::outputs::modification_time;
-use muster_model::observation::{MAX_LISTED, Output, Writer};
-use muster_outputs::in_place::{Finding, Source};
+use muster_folders::outputs::{RunFiles, modification_time};
+use muster_model::observation::{MAX_LISTED, OtherRuns, Output, Writer};
+use muster_outputs::in_place::{
+    Custody, Doubt, Entry, FILE_CLOCK_LAG_NS, Finding, Source, summarize_entries,
+};
 use muster_privileges::access_files;
 use muster_proto::v1 as wire;
-use muster_shim::record;
 
 use super::Shared;
-use super::copies::KEPT_DIR;
-use super::ledger::Ledger;
-use super::outputs::{MAX_SEARCHED, RECORD_FILE, Record, is_version, search};
-use crate::runtime::{RunFiles, RunPath};
+use super::copies::{KEPT_DIR, has_copy};
+use super::ledger::{Ledger, OtherRun};
+use super::outputs::{Record, is_version, names_of};
+use super::places::{Places, resolve};
+use super::searching::{MAX_SEARCHED, search};
+use crate::runtime::StoppedRun;
 
 /// See [`crate::runtime::Runtime::files_of_run`].
-pub(crate) fn find_files(shared: &Shared, request: &RunPath<'_>) -> io::Result<RunFiles> {
-    shared.observed_runs.copying.wait_for(|job, _| job == request.job);
-    let rights = request.folder.rights.as_ref();
-    let folder = &request.folder.path;
-    // The user may have deleted the folder.
-    let folder = access_files(rights, || folder.canonicalize())?.unwrap_or_else(|_| folder.clone());
-    let ledger = Ledger::read(&shared.data, &folder)?;
-    access_files(rights, || locate(shared, request, &folder, &ledger))?
+pub(crate) fn find_files(
+    shared: &Shared,
+    run: &StoppedRun<'_>,
+    path: Option<&Path>,
+) -> io::Result<RunFiles> {
+    shared.observed_runs.copying.wait_for_job(run.job);
+    let is_private = run.folder.sent.is_some();
+    let Some(list) = List::read(shared, run)? else {
+        // A drain may have moved the logs, which have the list, elsewhere than a private workspace.
+        let is_needed = run.is_reported && !is_private && path.is_some();
+        return if is_needed { Err(no_list()) } else { Ok(RunFiles::default()) };
+    };
+    let rights = run.folder.rights.as_ref();
+    match path {
+        None if is_private => Ok(RunFiles::default()),
+        None => access_files(rights, || list.all_files()),
+        Some(path) => match access_files(rights, || list.name_of(path))? {
+            None => Ok(RunFiles::default()),
+            Some(name) => {
+                let ledger = Ledger::read(&shared.data, &list.folder)?;
+                access_files(rights, || list.locate(path, &name, &ledger))?
+            }
+        },
+    }
 }
 
-fn locate(
-    shared: &Shared,
-    request: &RunPath<'_>,
-    folder: &Path,
-    ledger: &Ledger,
-) -> io::Result<RunFiles> {
-    let logs = shared.data.logs_of(request.job);
-    let lost = || io::Error::other("the node no longer has the list of the run's outputs");
-    let mut record: Record = record::read(&logs, RECORD_FILE)?.ok_or_else(lost)?;
-    let mut ended_ns = record.ended_ns;
-    if !record.has_one_replica {
-        ended_ns = ended_ns.max(request.ended.0.cast_signed().saturating_mul(1_000_000));
-    }
+/// See [`crate::runtime::Runtime::outputs_of_run`].
+pub(crate) fn list_outputs(shared: &Shared, run: &StoppedRun<'_>) -> io::Result<Vec<Entry>> {
+    let is_copying = shared.observed_runs.copying.has_job(run.job);
+    let list = List::read(shared, run)?.ok_or_else(no_list)?;
+    let entries = access_files(run.folder.rights.as_ref(), || list.entries(is_copying))?;
+    Ok(summarize_entries(entries, MAX_LISTED))
+}
 
-    let asked: PathBuf = request.path.components().filter(|it| *it != Component::CurDir).collect();
-    let live = folder.join(&asked).canonicalize().unwrap_or_else(|_| folder.join(&asked));
-    let is_listed = record.outputs.iter().any(|it| Path::new(&it.path).starts_with(&asked));
-    // A link such as `latest.pt` stands for its target.
-    let path = match live.strip_prefix(folder) {
-        Ok(target) if !is_listed => target.to_owned(),
-        _ => asked.clone(),
-    };
+fn no_list() -> io::Error {
+    io::Error::other("the node no longer has the list of the run's outputs")
+}
 
-    let kept = logs.join(KEPT_DIR);
-    let is_summarized = record.outputs.len() > MAX_LISTED;
-    record.outputs.retain(|output| output.overlaps(&path));
-    for output in &mut record.outputs {
-        output.is_kept = is_version(&kept.join(&output.path), output.size, output.modified_ns);
-        if request.has_unseen_rival {
-            output.writer = output.writer.max(Writer::Unknown);
+/// The list of a run's outputs. Its methods block, and run with the job's rights.
+struct List<'a> {
+    shared: &'a Shared,
+    run: &'a StoppedRun<'a>,
+    /// Its end is that of the last replica.
+    record: Record,
+    /// The directory from which the run was submitted, without links.
+    folder: PathBuf,
+    kept: PathBuf,
+}
+
+impl<'a> List<'a> {
+    /// Returns `None` unless this node knows when the run has ended.
+    fn read(shared: &'a Shared, run: &'a StoppedRun<'a>) -> io::Result<Option<Self>> {
+        let logs = shared.data.logs_of(run.job);
+        let read = || (Record::read(&logs), resolve(run.submitted));
+        let (record, folder) = access_files(run.folder.rights.as_ref(), read)?;
+        let is_latest = |it: &Record| run.is_reported || Some(it.generation) == run.generation;
+        let Some(mut record) = record?.filter(is_latest) else { return Ok(None) };
+        if !record.has_one_replica {
+            let Some(ended) = run.ended else { return Ok(None) };
+            record.ended_ns = record.ended_ns.max(ended.0.cast_signed().saturating_mul(1_000_000));
         }
-    }
-    let has_later_files = match fs::metadata(&live) {
-        Ok(found) if found.is_dir() => !search(shared, &live, ended_ns, MAX_SEARCHED)?.is_empty(),
-        found => found.is_ok_and(|found| modification_time(&found) > ended_ns),
-    };
-    let is_intact = |output: &Output| {
-        let file = folder.join(&output.path);
-        let modified_ns = fs::symlink_metadata(&file).map(|it| modification_time(&it));
-        match output.files {
-            Some(_) => !has_later_files,
-            // Another replica may have written it later.
-            None => {
-                is_version(&file, output.size, output.modified_ns)
-                    || modified_ns.is_ok_and(|it| output.modified_ns < it && it <= ended_ns)
+        if run.has_unseen_rival {
+            for output in &mut record.outputs {
+                output.writer = output.writer.max(Writer::Unknown);
             }
         }
-    };
-    let is_whole_folder = path.as_os_str().is_empty();
-    let others =
-        if is_whole_folder { Vec::new() } else { ledger.other_runs(request.job, folder, &path) };
-    let changed = Vec::from_iter(record.outputs.iter().filter(|it| !is_intact(it)));
-    let exists = |output: &&Output| folder.join(&output.path).exists();
-    let finding = Finding {
-        written: record.outputs.iter().collect(),
-        replaced: changed.iter().copied().filter(exists).collect(),
-        changed,
-        is_directory: live.is_dir() || kept.join(&path).is_dir(),
-        has_later_files,
-        other_runs: others.iter().map(|entry| entry.describe_run()).collect(),
-        policy: request.other_runs,
-        is_summarized,
-    };
+        Ok(Some(Self { shared, run, record, folder, kept: logs.join(KEPT_DIR) }))
+    }
 
-    let shown = request.path.display();
-    let decided = finding.decide().map_err(|it| io::Error::other(format!("{shown} {it}")))?;
-    let warning = decided.1.map(|doubt| format!("{shown} {doubt}")).unwrap_or_default();
-    let mut header = wire::OutputsHeader { warning, ..wire::OutputsHeader::default() };
-    Ok(match decided.0 {
-        Source::Folder => {
-            let runs = others
-                .iter()
-                .map(|it| wire::OtherRun { uid: it.job.to_string(), name: it.run_name() });
-            header.other_runs = runs.collect();
-            header.has_no_own_files = finding.written.is_empty();
-            RunFiles { folder: request.folder.path.clone(), path: asked, header }
+    fn entries(&self, is_copying: bool) -> Vec<Entry> {
+        let entry = |output: &Output| {
+            let is_kept = has_copy(&self.kept, output);
+            let is_in_folder = output.writer != Writer::Contested
+                && match output.files {
+                    Some(_) => self.folder.join(&output.path).exists(),
+                    None => self.is_intact(output),
+                };
+            let custody = match (is_kept, is_in_folder) {
+                (true, true) => Custody::Kept,
+                (true, false) => Custody::OnlyCopy,
+                (false, _) if is_copying && output.is_kept => Custody::Copying,
+                (false, true) => Custody::OnlyFolder,
+                (false, false) => Custody::Lost,
+            };
+            Entry { output: Output { is_kept, ..output.clone() }, custody }
+        };
+        self.record.outputs.iter().map(entry).collect()
+    }
+
+    /// Whether the folder has the run's version of a file.
+    fn is_intact(&self, output: &Output) -> bool {
+        let file = self.folder.join(&output.path);
+        // Another replica may have written it later.
+        let is_rewritten = |time| output.modified_ns < time && time <= self.record.ended_ns;
+        is_version(&file, output.size, output.modified_ns)
+            || fs::symlink_metadata(&file).is_ok_and(|it| is_rewritten(modification_time(&it)))
+    }
+
+    /// Returns every file from where it is intact, and warns of the others.
+    fn all_files(&self) -> RunFiles {
+        let mut files = RunFiles::default();
+        let mut lost = Vec::new();
+        let mut summarized = Vec::new();
+        let mut doubtful = Vec::new();
+        for Entry { output, custody } in self.entries(false) {
+            let place = Output::place_of(output.path.as_ref());
+            let original = self.folder.join(&output.path);
+            // A copy cannot change during the transfer, but may lack what another replica added.
+            let is_last = self.record.has_one_replica || custody == Custody::OnlyCopy;
+            let source =
+                if custody.has_copy() && is_last { self.kept.join(&place) } else { original };
+            if custody == Custody::Lost {
+                lost.push(output);
+            } else if output.files.is_some() {
+                summarized.push(output);
+            } else {
+                files.in_place.insert(place, source);
+                doubtful.extend((!output.writer.is_own()).then_some(output));
+            }
         }
-        Source::Copies => RunFiles { folder: kept, path, header },
-    })
+
+        let warnings = [
+            names_of(&lost).map(|names| format!("{names} changed after the run, and has no copy")),
+            names_of(&summarized).map(|names| {
+                format!("the smaller files in {names} are too many to list; copy that by its path")
+            }),
+            names_of(&doubtful).map(|names| format!("{names} {}", Doubt::UnknownWriter)),
+        ];
+        files.header.warning = Vec::from_iter(warnings.into_iter().flatten()).join("; ");
+        files
+    }
+
+    fn has(&self, name: &Path) -> bool {
+        let is_at = |it: &Output| it.overlaps(name) && Path::new(&it.path).starts_with(name);
+        self.record.outputs.iter().any(is_at)
+    }
+
+    /// Returns the name in the list for a path that was asked for. Returns `None` if the list does
+    /// not decide about it: it is in a private workspace, or is outside and not the run's.
+    fn name_of(&self, path: &Path) -> Option<PathBuf> {
+        let asked: PathBuf = path.components().filter(|it| *it != Component::CurDir).collect();
+        let asked = Some(Output::name_at(&asked)).filter(|it| self.has(it)).unwrap_or(asked);
+        let workspace = &self.run.folder.path;
+        let copy = self.run.folder.sent.is_some().then_some(workspace.as_path());
+        // A link such as `latest.pt` stands for its target.
+        let live = resolve(&workspace.join(&asked));
+        if copy.is_some_and(|copy| resolve(copy).parent().is_some_and(|it| live.starts_with(it))) {
+            // The user may have deleted a folder that was shared.
+            return (!live.exists() && self.has(&asked)).then_some(asked);
+        }
+        if self.has(&asked) {
+            return Some(asked);
+        }
+
+        let name = match live.strip_prefix(&self.folder) {
+            Ok(inside) => inside.to_owned(),
+            Err(_) if self.has(&live) => live,
+            Err(_) => Places::find(&self.folder, copy).name_of(&live),
+        };
+        (is_plain(path) || self.has(&name)).then_some(name)
+    }
+
+    fn locate(&self, asked: &Path, name: &Path, ledger: &Ledger) -> io::Result<RunFiles> {
+        let live = self.folder.join(name);
+        let copy = self.kept.join(Output::place_of(name));
+        let has_later_files = !self.files_since(&live, self.record.ended_ns + 1)?.is_empty();
+        let written = self.written_at(name, &live)?;
+        let is_intact = |output: &Output| match output.files {
+            Some(_) => !has_later_files,
+            None => self.is_intact(output),
+        };
+        let changed = Vec::from_iter(written.iter().filter(|it| !is_intact(it)));
+        let exists = |output: &&Output| self.folder.join(&output.path).exists();
+
+        let is_whole_folder = name.as_os_str().is_empty();
+        let mut others = Vec::new();
+        if !is_whole_folder {
+            others = ledger.other_runs(self.run.job, &self.folder, name);
+        }
+        let is_directory = live.is_dir() || copy.is_dir();
+        let describe = |OtherRun { entry, paths }: &OtherRun<'_>| {
+            let run = entry.describe_run();
+            if is_directory { format!("{run} ({})", paths.join(", ")) } else { run }
+        };
+        let finding = Finding {
+            written: written.iter().collect(),
+            replaced: changed.iter().copied().filter(exists).collect(),
+            changed,
+            is_directory,
+            has_later_files,
+            other_runs: others.iter().map(describe).collect(),
+            policy: if is_whole_folder { OtherRuns::Accepted } else { self.run.other_runs },
+            is_summarized: self.record.outputs.len() > MAX_LISTED,
+        };
+
+        let shown = asked.display();
+        let decided = finding.decide().map_err(|it| io::Error::other(format!("{shown} {it}")));
+        let (source, doubt) = decided?;
+        let mut files = RunFiles::default();
+        files.header.warning = doubt.map(|doubt| format!("{shown} {doubt}")).unwrap_or_default();
+        files.header.written_ns = written.iter().map(|it| it.modified_ns).max().unwrap_or(0);
+        // A directory outside the folder may be a home, of which only the outputs are wanted.
+        let is_outside = name.is_absolute() && !is_plain(asked);
+        if source == Source::Copies || is_outside && written.iter().all(|it| it.is_kept) {
+            files.source = Some(copy);
+            return Ok(files);
+        }
+
+        files.header.has_no_own_files = written.is_empty()
+            && (has_later_files || !others.is_empty() || self.is_older_than_run(&live)?);
+        for OtherRun { entry, paths } in others {
+            let uid = entry.job.to_string();
+            files.header.other_runs.push(wire::OtherRun { uid, name: entry.run_name(), paths });
+        }
+        let is_reached = is_plain(asked) && self.run.folder.path.join(asked).exists();
+        files.source = (!is_reached && live.exists()).then_some(live);
+        Ok(files)
+    }
+
+    /// Returns the outputs at or below a name, whose path is `live`.
+    fn written_at(&self, name: &Path, live: &Path) -> io::Result<Vec<Output>> {
+        if self.record.is_unlisted {
+            // All that is known of such a run is when it ran.
+            let since_ns = self.record.started_ns.map_or(0, |time| time - FILE_CLOCK_LAG_NS);
+            let mut files = self.files_since(live, since_ns)?;
+            files.retain(|file| file.modified_ns <= self.record.ended_ns);
+            return Ok(files);
+        }
+        let outputs = self.record.outputs.iter().filter(|output| output.overlaps(name));
+        Ok(outputs.map(|it| Output { is_kept: has_copy(&self.kept, it), ..it.clone() }).collect())
+    }
+
+    /// Whether all files at a path are known to have been there before the run.
+    fn is_older_than_run(&self, live: &Path) -> io::Result<bool> {
+        let Some(started_ns) = self.record.started_ns else { return Ok(false) };
+        Ok(self.files_since(live, started_ns - FILE_CLOCK_LAG_NS)?.is_empty())
+    }
+
+    /// Returns the files at or below an absolute path that were modified at a time or later.
+    fn files_since(&self, path: &Path, since_ns: i64) -> io::Result<Vec<Output>> {
+        let mut paths = vec![resolve(path)];
+        if path.is_dir() {
+            let found = search(self.shared, path, since_ns, MAX_SEARCHED)?.files;
+            paths = found.iter().map(|file| path.join(&file.path)).collect();
+        }
+        let writer = if self.run.has_unseen_rival { Writer::Unknown } else { Writer::OnlyRun };
+        let file = |path: PathBuf| {
+            let found = fs::metadata(&path).ok().filter(fs::Metadata::is_file)?;
+            let modified_ns = Some(modification_time(&found)).filter(|time| *time >= since_ns)?;
+            let path = path.to_string_lossy().into_owned();
+            Some(Output {
+                path,
+                files: None,
+                size: found.len(),
+                modified_ns,
+                writer,
+                is_kept: false,
+            })
+        };
+        Ok(paths.into_iter().filter_map(file).collect())
+    }
+}
+
+/// Whether a path stays below the directory in which it starts, unless that has links.
+fn is_plain(path: &Path) -> bool {
+    path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
 }

@@ -11,7 +11,8 @@ use muster_folders::outputs::modification_time;
 use muster_model::{JobOrigin, LaunchSpec};
 
 use super::ledger::Ledger;
-use super::outputs::{is_version, search};
+use super::outputs::is_version;
+use super::searching::search;
 use super::{Found, Run, Shared, copies};
 use crate::runtime::process::merge::REPLACED_DIR;
 use crate::runtime::process::set_aside::some_names;
@@ -44,20 +45,21 @@ pub(super) fn stage(
     let mut bytes_left =
         MAX_BYTES.min(muster_disk::FileSystem::of(&shared.data.logs_of(&run.job))?.available / 4);
     for name in names {
-        let top = run.folder.join(name);
+        let top = run.places.folder.join(name);
         let mut files = match fs::symlink_metadata(&top) {
             Ok(found) if found.is_file() => vec![top],
             Ok(found) if found.is_dir() => {
-                Vec::from_iter(search(shared, &top, 0, MAX_FILES)?.iter().map(|it| top.join(it)))
+                let files = search(shared, &top, 0, MAX_FILES)?.files;
+                Vec::from_iter(files.iter().map(|file| top.join(&file.path)))
             }
             _ => continue,
         };
         // The outputs of earlier runs have their own copies.
-        files.retain(|file| ledger.current_entry(&run.folder, file).is_none());
+        files.retain(|file| ledger.current_entry(&run.places.folder, file).is_none());
         let bytes: u64 = files.iter().filter_map(|it| it.metadata().ok()).map(|it| it.len()).sum();
         if files.len() <= MAX_FILES && bytes <= bytes_left {
             bytes_left -= bytes;
-            files.iter().try_for_each(|file| copy_below(&run.folder, file, &staging))?;
+            files.iter().try_for_each(|file| copy_below(&run.places.folder, file, &staging))?;
         }
     }
     Ok(())
@@ -68,12 +70,12 @@ pub(super) fn stage(
 pub(super) fn give_back(shared: &Shared, run: &Run) -> io::Result<Option<String>> {
     let staging = shared.data.logs_of(&run.job).join(STAGING_DIR);
     let inside = Path::new(REPLACED_DIR).join(format!("{}-{}", run.name, run.short_uid()));
-    let target = run.folder.join(&inside);
+    let target = run.places.folder.join(&inside);
 
     let mut replaced: Vec<PathBuf> = Vec::new();
-    for path in search(shared, &staging, 0, usize::MAX)? {
+    for path in search(shared, &staging, 0, usize::MAX)?.files.into_iter().map(|file| file.path) {
         let copy = fs::metadata(staging.join(&path))?;
-        if !is_version(&run.folder.join(&path), copy.len(), modification_time(&copy)) {
+        if !is_version(&run.places.folder.join(&path), copy.len(), modification_time(&copy)) {
             copy_below(&staging, &staging.join(&path), &target)?;
             replaced.push(path);
         }
@@ -86,7 +88,7 @@ pub(super) fn give_back(shared: &Shared, run: &Run) -> io::Result<Option<String>
         return Ok(None);
     }
 
-    fs::write(run.folder.join(REPLACED_DIR).join(".gitignore"), "*\n")?;
+    fs::write(run.places.folder.join(REPLACED_DIR).join(".gitignore"), "*\n")?;
     Ok(Some(format!(
         "{} in your folder changed or disappeared while the job ran; the earlier files are in {}",
         some_names(&replaced),

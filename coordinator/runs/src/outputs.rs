@@ -1,0 +1,51 @@
+//! The list of what a run has written in the user's folders, and of where each file is now.
+//!
+//! The node of rank 0 has the list, and every reader of files asks it. The state has only a summary
+//! from the end of the run, when the node may still have been copying.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_model::observation::{OtherRuns, Output};
+use muster_model::{JobId, Rank, ReplicaId};
+pub use muster_outputs::in_place::{Custody, Entry};
+use muster_sessions::AgentCalls;
+use muster_state::{NodePhase, State};
+
+/// How long a node may take to examine the files.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the list of a run as its node has it now, or else [`as_reported`].
+pub async fn current(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Vec<Entry> {
+    let reported = as_reported(state, job);
+    if reported.is_empty() || state.ended_run(job).is_none() || !has_node(state, job) {
+        return reported;
+    }
+    let Ok(nodes) = agents.nodes_with_outputs(state, job, Some(Rank(0)), OtherRuns::Refused) else {
+        return reported;
+    };
+    match tokio::time::timeout(ANSWER_TIMEOUT, nodes.written()).await {
+        Ok(Ok(entries)) => entries,
+        // An agent of 0.6 does not know the question.
+        Ok(Err(_)) | Err(_) => reported,
+    }
+}
+
+/// Returns the list of a run as it was at its end.
+pub fn as_reported(state: &State, job: JobId) -> Vec<Entry> {
+    let outputs = state.observation(job).and_then(|observation| observation.outputs);
+    let has_node = has_node(state, job);
+    let entry = |output: Output| {
+        let custody = if output.is_kept && has_node { Custody::Kept } else { Custody::Unknown };
+        Entry { output, custody }
+    };
+    outputs.into_iter().flatten().map(entry).collect()
+}
+
+/// Whether the node with a run's copies is in the cluster, and can be reached.
+fn has_node(state: &State, id: JobId) -> bool {
+    let first = state.replica(ReplicaId { job: id, rank: Rank(0) });
+    let node = state.job(id).zip(first).map(|(job, first)| state.node_with_logs(job, first.node));
+    let node = node.and_then(|node| state.node(node));
+    node.is_some_and(|node| !matches!(node.phase, NodePhase::Unreachable { .. }))
+}

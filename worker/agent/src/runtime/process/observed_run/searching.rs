@@ -1,0 +1,119 @@
+//! Finds the files that may have been modified during a run.
+//!
+//! Everything here blocks, and runs with the job's rights.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use muster_folders::{is_data_directory, is_project};
+use muster_outputs::in_place::Journal;
+
+use super::Shared;
+use super::places::{Places, resolve};
+use crate::runtime::process::set_aside::written::{Found, Search};
+
+/// The limit for the entries of the run's folder. A search delays the end of the run.
+pub(super) const MAX_SEARCHED: usize = 200_000;
+/// The limit for the entries of any other directory.
+const MAX_SEARCHED_ELSEWHERE: usize = 20_000;
+/// How many of the directories that the journal names are searched.
+const MAX_DIRECTORIES: usize = 100;
+
+#[derive(Debug, Default)]
+pub(super) struct Candidates {
+    /// Absolute paths without links.
+    pub(super) files: BTreeSet<PathBuf>,
+    /// The directories that may have more.
+    pub(super) unfinished: Vec<PathBuf>,
+}
+
+impl Candidates {
+    /// Takes the files of the journal, and searches for those that it does not name.
+    pub(super) fn find(
+        shared: &Shared,
+        places: &Places,
+        journal: &Journal,
+        since_ns: i64,
+    ) -> io::Result<Self> {
+        let is_wanted =
+            |path: &Path| !path.starts_with(shared.data.path()) && places.may_be_output(path);
+        let opened = journal.written_paths().filter(|path| path.is_absolute() && is_wanted(path));
+        // The observer resolves links, so any other path is forged or has changed since.
+        let opened = Vec::from_iter(opened.filter(|path| resolve(path) == *path));
+        let mut found =
+            Self { files: opened.iter().map(PathBuf::from).collect(), unfinished: Vec::new() };
+
+        let mut searched = Vec::new();
+        let mut partly_searched = Vec::new();
+        for root in places.roots().into_iter().filter(|root| is_wanted(root)) {
+            let is_folder = root == places.folder;
+            let limit = if is_folder { MAX_SEARCHED } else { MAX_SEARCHED_ELSEWHERE };
+            if root.is_file() {
+                found.files.insert(root);
+            } else if found.search(shared, &root, since_ns, limit)? {
+                searched.push(root);
+            } else {
+                partly_searched.push(root);
+            }
+        }
+
+        // Native code writes beside the files that Python has opened, and a renamed directory has
+        // files that the journal knows by other paths.
+        let mut directories = BTreeSet::new();
+        for path in &opened {
+            if partly_searched.iter().any(|root| path.starts_with(root)) {
+                directories.extend(
+                    path.parent().filter(|it| partly_searched.iter().all(|root| root != it)),
+                );
+            }
+            if !searched.iter().any(|root| path.starts_with(root)) && path.is_dir() {
+                directories.insert(*path);
+            }
+        }
+        for (index, directory) in directories.into_iter().enumerate() {
+            let is_done = searched.iter().any(|root| directory.starts_with(root))
+                || index < MAX_DIRECTORIES
+                    && found.search(shared, directory, since_ns, MAX_SEARCHED_ELSEWHERE)?;
+            let list = if is_done { &mut searched } else { &mut found.unfinished };
+            list.push(directory.to_owned());
+        }
+
+        // A large directory behind a link is a data set, unless the run has written there.
+        let is_written = |root: &Path| found.files.iter().any(|path| path.starts_with(root));
+        partly_searched.retain(|root| *root == places.folder || is_written(root));
+        found.unfinished.splice(..0, partly_searched);
+        found.files.retain(|path| is_wanted(path));
+        Ok(found)
+    }
+
+    /// Adds the files of a directory, and returns whether the search has reached its end.
+    fn search(
+        &mut self,
+        shared: &Shared,
+        directory: &Path,
+        since_ns: i64,
+        max_entries: usize,
+    ) -> io::Result<bool> {
+        // Other programs write all the time in a home directory, a public one or that of a daemon.
+        if !is_project(directory) || is_data_directory(directory) {
+            return Ok(true);
+        }
+        let found = search(shared, directory, since_ns, max_entries)?;
+        self.files.extend(found.files.iter().map(|file| directory.join(&file.path)));
+        Ok(!found.is_partial)
+    }
+}
+
+/// Finds the files of a directory that were modified at a time or later.
+pub(super) fn search(
+    shared: &Shared,
+    folder: &Path,
+    since_ns: i64,
+    max_entries: usize,
+) -> io::Result<Found> {
+    let since = UNIX_EPOCH + Duration::from_nanos(since_ns.unsigned_abs());
+    let excluded = shared.data.path();
+    Search { folder, since, sent: None, excluded, max_entries }.run().map_err(io::Error::other)
+}
