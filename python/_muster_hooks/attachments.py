@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import sys
 
-from . import load, report_failure
+from . import FOLDER, load, report_failure
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -41,6 +41,18 @@ if os.environ.get("MUSTER_AUTO_RESUME") == "1":
             "pytorch_lightning.trainer.trainer": "auto_resume.lightning",
         }
     )
+
+if os.path.exists(f"{FOLDER}/settings"):
+    _PARSERS = (
+        "absl.flags._flagvalues",
+        "argparse",
+        "click.core",
+        "hydra.core.utils",
+        "lightning.pytorch.strategies.strategy",
+        "pytorch_lightning.strategies.strategy",
+        "transformers.hf_argparser",
+    )
+    ATTACHMENTS.update(dict.fromkeys(_PARSERS, "settings.parsers"))
 
 
 def _attach(library: str) -> None:

@@ -226,7 +226,7 @@ class Run(TypedDict):
 
     `seconds` is `None` if it never started, and `detail` is the reason for a failure. `parameters`
     has the options of its command, and `metrics` the last values of its curves. `settings` has the
-    values of its JSON, YAML and TOML files that differ between runs, by `PATH:KEY`, and
+    values that differ between runs: those that it parsed, and those of files, by `PATH:KEY`.
     `uncertain_settings` names those of which it may have read another version. A run that the
     cluster no longer has lacks its settings, and the number in its name.
     """

@@ -11,7 +11,7 @@ PACKAGE = Path(__file__).parents[1] / "_muster_hooks"
 
 
 class Replica:
-    """Switches on the observers of the training and of the files in `project`."""
+    """Switches on the observers of the training, of its settings and of the files in `project`."""
 
     def __init__(self, root):
         self.project = root.resolve() / "project"
@@ -22,6 +22,7 @@ class Replica:
         shutil.copytree(PACKAGE, self.folder / PACKAGE.name)
         shutil.copy(PACKAGE / "sitecustomize.py", self.folder)
         (self.folder / "observed").touch()
+        (self.folder / "settings").touch()
         (self.opened / "scope").write_text(f"{time.time_ns()}\0.py .json\0{self.project}")
         (self.opened / "journal").touch()
 

@@ -10,6 +10,7 @@ pub(crate) mod private_tmp;
 mod project_paths;
 mod records;
 mod run_list;
+mod settings;
 mod threads;
 
 use std::path::PathBuf;

@@ -88,6 +88,20 @@ pub fn variable_without_secrets(
     }
 }
 
+/// Like [`value_without_secrets`], for a setting that a program has parsed. Its default is in no
+/// command, so the user cannot see it there, and further names count as those of secrets.
+pub fn setting_without_secrets(name: &str, value: &str, hidden: impl Fn(&str) -> String) -> String {
+    let last = name.rsplit(['-', '_', '.']).next().unwrap_or(name);
+    // The rule for parameters knows when `token` and `key` are harmless.
+    let is_judged = names_a_secret(name) || last.eq_ignore_ascii_case("keys");
+    let is_text = !value.is_empty() && value.parse::<f64>().is_err();
+    if is_text && !is_judged && names::is_word_for_secret(last) {
+        hidden(value)
+    } else {
+        value_without_secrets(name, value, hidden)
+    }
+}
+
 /// Replaces the secrets in a text by the result of `hidden`, and keeps everything else.
 pub fn text_without_secrets(text: &str, syntax: Syntax, hidden: impl Fn(&str) -> String) -> String {
     let mut shown = String::with_capacity(text.len());

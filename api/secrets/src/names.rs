@@ -16,9 +16,13 @@ pub fn names_a_secret(name: &str) -> bool {
 pub fn may_be_secret(name: &str, value: &str) -> bool {
     let authority = value.split_once("://").and_then(|(_, rest)| rest.split('/').next());
     let is_switch = matches!(&*value.to_ascii_lowercase(), "" | "0" | "1" | "true" | "false");
-    let name = name.to_ascii_uppercase();
     authority.is_some_and(|authority| authority.contains('@'))
-        || !is_switch && name.split('_').any(|word| matches_any_pattern(VARIABLE_WORDS, word))
+        || !is_switch && name.split('_').any(is_word_for_secret)
+}
+
+/// Whether a word marks a secret if it is part of a variable's name.
+pub(crate) fn is_word_for_secret(word: &str) -> bool {
+    matches_any_pattern(VARIABLE_WORDS, &word.to_ascii_uppercase())
 }
 
 /// Matches a name against patterns that are separated by blanks. One `*` stands for any text.

@@ -19,7 +19,13 @@ pub struct Software {
     pub python: Option<Python>,
     /// The value of [`THREADS_VARIABLE`].
     pub threads: Option<u32>,
+    /// Only a node's report has these. They are stored apart, because fewer users may read them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<ParsedSettings>,
 }
+
+/// The values that a program has got from its parser, without secrets. Nested names have dots.
+pub type ParsedSettings = BTreeMap<String, Value>;
 
 /// Where the programs of a container come from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

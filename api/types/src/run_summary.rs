@@ -51,8 +51,8 @@ pub struct RunSummary {
     pub started_ms: Option<u64>,
     /// `None` while the run is active.
     pub ended_ms: Option<u64>,
-    /// The values of its JSON, YAML and TOML files that differ from those of another run of its
-    /// project, by `PATH:KEY`.
+    /// The values that differ from those of another run of its project: those that it has parsed,
+    /// and those of its JSON, YAML and TOML files, by `PATH:KEY`.
     #[serde(default)]
     pub settings: BTreeMap<String, Value>,
     /// The settings from files of which the run may have read another version.

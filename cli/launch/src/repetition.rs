@@ -11,6 +11,7 @@ use muster_model::annotations::{
 };
 use muster_model::run_record::{Code, RunRecord, SoftwareSource, THREADS_VARIABLE, is_own_secret};
 use muster_model::run_summary::REPEATS;
+use muster_model::threads::CHOSEN_THREADS_VARIABLE;
 use muster_model::{AddressMount, MetaField, ObjectMeta};
 use serde_json::{Value, json};
 
@@ -298,7 +299,10 @@ impl Changes<'_> {
             if let Some(threads) = self.threads
                 && list.iter().all(|it| it["name"] != THREADS_VARIABLE)
             {
-                list.push(json!({"name": THREADS_VARIABLE, "value": threads.to_string()}));
+                // Ranks that Lightning starts then share the threads, as they did in the run.
+                for name in [THREADS_VARIABLE, CHOSEN_THREADS_VARIABLE] {
+                    list.push(json!({"name": name, "value": threads.to_string()}));
+                }
             }
         });
     }

@@ -17,7 +17,7 @@ use muster_state::State;
 use serde::{Deserialize, Serialize};
 
 pub use self::code::{CodeChanges, FileChange};
-use crate::settings::{self, Source};
+use crate::settings::{self, Given, Source, parsed_option, setting_text};
 use crate::text::truncate_text;
 
 /// What differs between runs.
@@ -174,6 +174,11 @@ pub fn compare_with_folder(
         run.left_out.paths.push(path.display().to_string());
     }
 
+    // The folder has only files, so those are compared.
+    if let Some(source) = &mut run.settings {
+        source.given = Given::default();
+    }
+
     let mut own = Facts::new(&subject);
     "folder".clone_into(&mut own.run.name);
     own.code = Some(Code::Stored(folder.to_string()));
@@ -184,6 +189,7 @@ pub fn compare_with_folder(
         place: run.left_out.clone(),
         uncertain: BTreeSet::new(),
         read: BTreeSet::new(),
+        given: Given::default(),
     });
     compare_facts(vec![run, own], Some(store))
 }
@@ -207,9 +213,27 @@ fn add_digests(all: &mut [Facts]) {
     }
 }
 
+/// Puts what the programs have parsed in the place of their options, if it is known for all runs.
+fn add_parsed_settings(all: &mut [Facts]) {
+    let parsed = all.iter().map(|run| run.settings.as_ref()?.given.parsed.clone());
+    let Some(parsed) = parsed.collect::<Option<Vec<_>>>() else { return };
+    for (run, parsed) in all.iter_mut().zip(parsed) {
+        run.values.retain(|((section, name), _)| {
+            *section != Section::Parameters || parsed_option(&parsed, name).is_none()
+        });
+        // An option stays if the program has put its value elsewhere.
+        let earlier = std::mem::take(&mut run.values);
+        for (name, value) in &parsed {
+            run.add(Section::Parameters, name, setting_text(value, false));
+        }
+        run.values.extend(earlier);
+    }
+}
+
 fn compare_facts(mut all: Vec<Facts>, store: Option<&Store>) -> Result<Comparison> {
     add_digests(&mut all);
     job::clear_unused_images(&mut all);
+    add_parsed_settings(&mut all);
     let sources: Option<Vec<&Source>> = all.iter().map(|run| run.settings.as_ref()).collect();
     let settings = store.zip(sources).map(|(store, sources)| settings::differing(store, &sources));
     for (run, settings) in all.iter_mut().zip(settings.unwrap_or_default()) {

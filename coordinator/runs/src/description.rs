@@ -1,11 +1,11 @@
 //! What `muster describe` and the page of a job begin with.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_apiserver::Caller;
 use muster_folders::Store;
 use muster_model::observation::Observation;
-use muster_model::run_record::{Code, Python};
+use muster_model::run_record::{Code, ParsedSettings, Python};
 use muster_model::run_summary::RunSummary;
 use muster_model::without_query;
 use muster_state::{Job, State};
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::{readable_code, require_access};
 use crate::list::summary;
 use crate::outputs::{self, Custody, Entry};
-use crate::settings::{self, Source, setting_text};
+use crate::settings::{self, Source, covers, parsed_option, setting_text};
 use crate::{CODE_SCHEME, parameters, record};
 
 /// How many lines a field has, apart from the one that counts the others.
@@ -29,6 +29,9 @@ pub struct Description {
     /// The git commit, followed by `-dirty` if tracked files were edited.
     pub commit: Option<String>,
     pub python: Option<Python>,
+    /// All settings that its program has parsed.
+    #[serde(default)]
+    pub parsed_settings: ParsedSettings,
     /// What a run in place has read and written.
     pub observation: Option<Observation>,
     /// What it has written outside a private workspace, and where that is. `None` before 0.7.
@@ -77,6 +80,7 @@ pub fn describe(
         wrote: require_access(caller, job).ok().map(|()| outputs::as_reported(state, job.id)),
         observation: require_access(caller, job).ok().and(record.observation),
         commit: record.commit,
+        parsed_settings: sources.swap_remove(0).given.parsed.into_iter().flatten().collect(),
         python: record.software.and_then(|software| software.python),
         data,
     })
@@ -130,16 +134,26 @@ impl Description {
         fields
     }
 
+    /// Lists what differs from other runs, then the options of the command, then the defaults.
     fn settings(&self) -> Vec<String> {
-        let mut lines = Vec::new();
+        let parsed = &self.parsed_settings;
+        let mut all: Vec<(&str, String)> = Vec::new();
         for (name, value) in &self.run.settings {
-            let value = setting_text(value, self.run.uncertain_settings.contains(name));
-            lines.push(format!("{name} = {value}"));
+            let is_uncertain = self.run.uncertain_settings.contains(name);
+            if !parsed.iter().any(|(other, it)| it == value && covers(other, name)) {
+                all.push((name, setting_text(value, is_uncertain)));
+            }
         }
         let words: Vec<&str> = self.run.command.iter().map(String::as_str).collect();
-        let options = parameters::of_command(&words).into_iter();
-        lines.extend(options.map(|(name, value)| format!("{name} = {value}")));
-        lines
+        for (option, text) in parameters::of_command(&words) {
+            let used = parsed_option(parsed, option);
+            all.push(used.map_or((option, text), |(name, it)| (name, setting_text(it, false))));
+        }
+        all.extend(parsed.iter().map(|(name, it)| (name.as_str(), setting_text(it, false))));
+
+        let mut seen = BTreeSet::new();
+        let lines = all.into_iter().map(|(name, value)| format!("{name} = {value}"));
+        lines.filter(|line| seen.insert(line.clone())).collect()
     }
 
     fn code(&self) -> Vec<String> {

@@ -1,4 +1,7 @@
-//! Finds the values that differ between the JSON, YAML and TOML files of runs.
+//! Finds the settings that differ between runs: those that their programs have parsed, and those in
+//! their JSON, YAML and TOML files.
+
+mod given;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -14,12 +17,15 @@ use muster_model::observation::Observation;
 use muster_model::run_record::{Code, LeftOut, THREADS_VARIABLE};
 use muster_model::run_summary::REPEATS;
 use muster_model::secrets::{asterisks, value_without_secrets};
+use muster_model::threads::CHOSEN_THREADS_VARIABLE;
 use muster_model::{EnvVar, JobId, JobKey, JobName, Namespace, ObjectMeta};
 use muster_state::{Job, Owned, State};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::access::readable_code;
+pub use self::given::{Given, covers, is_same_name, parsed_option};
+use crate::access::{readable_code, require_access};
+use crate::parameters;
 use crate::record::measured_role;
 
 /// A larger file holds data, such as a vocabulary.
@@ -61,9 +67,10 @@ pub struct Source {
     pub uncertain: BTreeSet<String>,
     /// The files that the run has opened. If that is unknown, it is empty, and all files count.
     pub read: BTreeSet<String>,
+    pub given: Given,
 }
 
-/// The settings of one run, by `PATH:KEY`.
+/// The settings of one run. Those of files are named `PATH:KEY`.
 #[derive(Debug, Default)]
 pub struct Settings {
     pub values: Values,
@@ -87,7 +94,8 @@ impl Source {
                 place.directory = directory;
             }
             let is_unchanged = |variable: &EnvVar| {
-                variable.name == THREADS_VARIABLE || container(original).env.contains(variable)
+                [THREADS_VARIABLE, CHOSEN_THREADS_VARIABLE].contains(&&*variable.name)
+                    || container(original).env.contains(variable)
             };
             if container(job).env.iter().all(is_unchanged) {
                 observation.settings_read =
@@ -95,7 +103,14 @@ impl Source {
             }
         }
         let Observation { uncertain, settings_read: read, .. } = observation;
-        Self { project, code, place, uncertain, read }
+        let main = measured_role(job).pod.main_container();
+        let command = Vec::from_iter(main.command.iter().chain(&main.args).map(String::as_str));
+        let options = parameters::of_command(&command).into_iter();
+        let given = Given {
+            parsed: require_access(caller, job).ok().and_then(|()| state.parsed_settings(job.id)),
+            options: options.map(|(name, value)| (name.to_owned(), value)).collect(),
+        };
+        Self { project, code, place, uncertain, read, given }
     }
 
     fn has_read(&self, path: &Path) -> bool {
@@ -152,11 +167,23 @@ pub fn by_project(store: &Store, sources: &[Source]) -> Vec<Settings> {
 /// The runs that have each version of a file, by its path from their directory and its content.
 type Versions<'f> = HashMap<(PathBuf, &'f Content), Vec<usize>>;
 
-/// Returns each run's values of the keys that differ among the runs that have their file. A run
-/// whose code has expired has none. Blocks.
+/// Returns each run's parsed values that differ among the runs that have any.
+fn differing_parsed(sources: &[&Source]) -> Vec<Settings> {
+    let parsed = Vec::from_iter(sources.iter().filter_map(|source| source.given.parsed.as_ref()));
+    let same = same_keys(parsed.into_iter(), false);
+    let of_run = |source: &&Source| {
+        let own = source.given.parsed.iter().flatten().filter(|(name, _)| !same.contains(name));
+        let values = own.take(MAX_SETTINGS).map(|(name, value)| (name.clone(), value.clone()));
+        Settings { values: values.collect(), ..Settings::default() }
+    };
+    sources.iter().map(of_run).collect()
+}
+
+/// Returns each run's parsed values that differ, and its values of the keys that differ among the
+/// runs that have their file. A run whose code has expired has none of the latter. Blocks.
 pub fn differing(store: &Store, sources: &[&Source]) -> Vec<Settings> {
     let files: Vec<_> = sources.iter().map(|source| files_of(store, source.code?)).collect();
-    let mut all: Vec<Settings> = sources.iter().map(|_| Settings::default()).collect();
+    let mut all = differing_parsed(sources);
     for (label, versions) in group(sources, &files).into_iter().filter(|(_, it)| it.len() > 1) {
         let read = |((path, content), runs): ((PathBuf, &Content), _)| {
             Some((values_of(store, &path, content)?, path, runs))
@@ -171,14 +198,14 @@ pub fn differing(store: &Store, sources: &[&Source]) -> Vec<Settings> {
         for (values, path, runs) in &versions {
             let own: Vec<_> = values.iter().filter(|(key, _)| !same.contains(key)).collect();
             for run in runs {
-                let Source { place, uncertain, .. } = sources[*run];
+                let Source { place, uncertain, given, .. } = sources[*run];
                 let is_uncertain =
                     uncertain.iter().any(|it| place.seen_from_directory(it.as_ref()) == *path);
                 let settings = &mut all[*run];
                 for &(key, value) in own.iter().take(MAX_SETTINGS - settings.values.len()) {
                     let name = format!("{}:{key}", label.display());
                     settings.uncertain.extend(is_uncertain.then(|| name.clone()));
-                    settings.values.insert(name, value.clone());
+                    settings.values.insert(name, given.beside(path, key, value));
                 }
             }
         }

@@ -184,6 +184,8 @@ pub enum Feature {
     Findings,
     /// Whether a finding `NotFinite` is about the weights, or only about a loss.
     FindingsOfWeights,
+    /// The settings that the program of a run has parsed.
+    ParsedSettings,
     /// Marks for the files that private runs have overwritten in shared folders.
     SharedOutputs,
     /// The number of threads that a job's processes keep.
@@ -366,7 +368,10 @@ impl Feature {
             | Self::RunNumbers
             | Self::StepTimes
             | Self::NameReuse => Level::V0_6,
-            Self::EarlierClaimFiles | Self::SharedOutputs | Self::FindingsOfWeights => Level::V0_7,
+            Self::EarlierClaimFiles
+            | Self::SharedOutputs
+            | Self::FindingsOfWeights
+            | Self::ParsedSettings => Level::V0_7,
         }
     }
 
@@ -424,6 +429,7 @@ impl fmt::Display for Feature {
             Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",
             Self::Findings => "findings and hang-after",
+            Self::ParsedSettings => "the settings that programs have parsed",
             Self::FindingsOfWeights => "the exclusion of trials whose weights are not finite",
             Self::SharedOutputs => "the outputs of private runs in shared folders",
             Self::FixedThreads => "a fixed number of threads",

@@ -2,7 +2,7 @@
 
 use muster_model::downloads::DownloadPins;
 use muster_model::observation::Observation;
-use muster_model::run_record::LeftOut;
+use muster_model::run_record::{LeftOut, ParsedSettings};
 use muster_model::{GangSpec, Generation, JobId, Timestamp, Uid, UnreadableManifest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,9 @@ pub struct Provenance {
     /// The key of a [`SharedValue`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) software: Option<String>,
+    /// The key of a [`SharedValue`] with what its program has parsed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) settings: Option<String>,
     /// The key of a [`SharedValue`] with the versions that its replicas get.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) package_pins: Option<String>,
@@ -111,6 +114,11 @@ impl State {
     /// Returns the software of a job's measured rank, if its node has reported it.
     pub fn software(&self, job: JobId) -> Option<muster_model::run_record::Software> {
         self.known_value(job, self.tables().provenances.get(&job)?.software.as_ref())
+    }
+
+    /// Returns the settings that a job's program has parsed. They are no more public than its code.
+    pub fn parsed_settings(&self, job: JobId) -> Option<ParsedSettings> {
+        self.known_value(job, self.tables().provenances.get(&job)?.settings.as_ref())
     }
 
     /// Returns what the node of a run in place has seen. No writer is known that another run may

@@ -8,7 +8,7 @@ import sys
 import weakref
 from time import monotonic
 
-from .. import get_ident, load, report_failure
+from .. import get_ident, load, report_failure, settings
 from .place import BackwardCalls
 
 TYPE_CHECKING = False
@@ -149,6 +149,7 @@ class Observer:
 
     def _visit(self, optimizer: Any, has_closure: bool) -> None:
         self._start_reporting()
+        settings.note_step()
         progress = self.progress
         may_nest = (
             sum(hasattr(vars(it).get("step"), "hooked") for it in type(optimizer).__mro__) > 1

@@ -12,14 +12,14 @@ import pytest
 import torch
 import trainings
 from packaging.requirements import Requirement
-from replica import PACKAGE
+from replica import PACKAGE, Replica
 
 PRIVATE_NAME = re.compile(r"_[A-Za-z]\w*")
 # These only look like private names of others: they are Muster's own, or the ends of variables.
 OWN_NAMES = {"_id", "_muster_hooks", "_prefers_background", "_Value"}
 OWN_NAMES |= {"_CACHE", "_CACHE_DIR", "_CACHE_HOME"}
-# The cluster tests of curves and of MPI use these libraries, which are in other environments.
-ABSENT_LIBRARIES = ("deepspeed", "keras", "tf_keras")
+# These are in other environments: those of `test_settings.py`, and of the tests of curves and MPI.
+ABSENT_LIBRARIES = ("absl", "deepspeed", "hydra", "keras", "omegaconf", "tf_keras")
 
 
 def table():
@@ -72,6 +72,7 @@ def owners(tmp_path_factory):
     found = {name: importlib.import_module(name) for name in modules}
     strategy = lightning.Trainer(accelerator="cpu", strategy="ddp_spawn", logger=False).strategy
     found.update(
+        enum_member=re.IGNORECASE,
         transformers_trainer=trainings.with_transformers(folder),
         lightning_trainer=trainings.with_lightning(folder),
         fabric=lightning.Fabric(accelerator="cpu"),
@@ -122,11 +123,10 @@ def test_the_name_exists(owners, owner, name):
     assert name in found if found is sys.modules else hasattr(found, name)
 
 
-def test_the_modules_for_which_the_hooks_wait_exist():
-    # Bytecode in the package would make Cargo build the shim again.
+def test_the_modules_for_which_the_hooks_wait_exist(tmp_path):
     program = "from _muster_hooks.attachments import ATTACHMENTS; print(*ATTACHMENTS)"
-    command = [sys.executable, "-Bc", program]
-    output = subprocess.check_output(command, cwd=PACKAGE.parent, env={"MUSTER_AUTO_RESUME": "1"})
+    variables = {**Replica(tmp_path).variables, "MUSTER_AUTO_RESUME": "1"}
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=variables)
     libraries = [name for name in output.decode().split() if not name.startswith(ABSENT_LIBRARIES)]
     assert "transformers.trainer" in libraries
     for library in libraries:

@@ -31,3 +31,8 @@ def test_weights_and_random_states_are_equal_with_and_without_the_hooks(tmp_path
     logged = {(step, name) for values in messages["logged"] for step, name, _ in values}
     assert logged >= {(40, "loss"), (40, "lightning_loss")}
     assert f"{replica.project}/model.pt\0" in (replica.opened / "journal").read_text()
+
+    # The last report follows a step, so it has the rate that was set after the parse.
+    report = messages["settings"][-1]
+    expected = {"max_steps": 40, "learning_rate": 0.25, "lr_scheduler_type": "linear", "width": 8}
+    assert report["trained"] and report["values"].items() >= expected.items()

@@ -45,9 +45,10 @@ class TrainerModel(torch.nn.Module):
 
 def with_transformers(folder):
     model = TrainerModel()
-    arguments = transformers.TrainingArguments(
-        folder, max_steps=STEPS, logging_steps=10, use_cpu=True, report_to=[], disable_tqdm=True
-    )
+    options = f"--max_steps {STEPS} --logging_steps 10 --use_cpu --report_to none --disable_tqdm 1"
+    parser = transformers.HfArgumentParser(transformers.TrainingArguments)
+    [arguments] = parser.parse_args_into_dataclasses(["--output_dir", folder, *options.split()])
+    arguments.learning_rate = 0.25
     rows = [{"inputs": row} for row in torch.randn(32, 4)]
     trainer = transformers.Trainer(model, arguments, train_dataset=rows)
     trainer.train()
@@ -55,8 +56,9 @@ def with_transformers(folder):
 
 
 class LightningModel(lightning.LightningModule):
-    def __init__(self):
+    def __init__(self, width=8):
         super().__init__()
+        self.save_hyperparameters()
         self.network = network()
 
     def training_step(self, batch):

@@ -17,7 +17,7 @@ pub use base::{
     PrivateIndex, host_variables, network_variables, path_of, portable_variables, private_indexes,
 };
 pub use command::{StartDirectory, argv, candidates, command_and_args, start_directory};
-pub use content::{ProjectedFile, logins, projected_files};
+pub use content::{ProjectedFile, logins, projected_files, secret_texts};
 #[cfg(test)]
 pub(crate) use environment::tests::spec as test_spec;
 pub use environment::{

@@ -34,6 +34,7 @@ mod newest;
 mod notebook;
 mod probing;
 mod service;
+mod settings;
 mod shutdown;
 mod software;
 mod standby;
@@ -127,6 +128,7 @@ pub(super) struct Supervisor {
     progress: ProgressThrottle,
     training: Training,
     health: health::HealthReporter,
+    settings: settings::SettingsReporter,
     /// See [`muster_model::TrainingOrder::is_after_failure`].
     is_after_failure: bool,
     /// See [`muster_model::TrainingOrder::is_interrupted`].
@@ -206,6 +208,7 @@ impl Supervisor {
         Self {
             training: Training::of_launch(&parts.launch.spec, &parts.launch.node.address),
             health: health::HealthReporter::default(),
+            settings: settings::SettingsReporter::default(),
             is_after_failure: false,
             is_interrupted: false,
             failed_rank: None,

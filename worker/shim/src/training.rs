@@ -28,9 +28,10 @@ use connection::{Farewell, Frames, Opening, Peer};
 pub use module::ModuleCopy;
 pub(crate) use module::{
     announce, bind, install_file_observer, install_import_observer, install_observer, is_notebook,
-    is_observed, precede_sitecustomize,
+    is_observed, precede_sitecustomize, records_settings,
 };
 use observers::Observers;
+pub(crate) use observers::ReportedSettings;
 
 /// Five for each process.
 const MAX_CONNECTIONS: usize = 2560;

@@ -11,7 +11,7 @@ use muster_launch::shell::shell_line;
 use muster_model::curves::is_named_loss;
 use muster_model::run_summary::RunSummary;
 use muster_runs::parameters;
-use muster_runs::settings::setting_text;
+use muster_runs::settings::{covers, is_same_name, setting_text};
 use serde_json::{Value, json};
 
 use super::{Filter, Listing, Run, fetch};
@@ -171,10 +171,12 @@ fn sort_by(runs: &mut Vec<Run>, column: &str) -> Result<(), Failure> {
 
 fn sort_key(run: &Run, name: &str) -> Option<(f64, String)> {
     let record = &run.record;
-    let mut settings = record.settings.iter();
+    let settings = record.settings.iter();
     let text = if let Some(metric) = record.metrics.get(name) {
         metric.0.to_string()
-    } else if let Some((_, value)) = settings.find(|(it, _)| *it == name || key_of(it) == name) {
+    } else if let Some((_, value)) = settings.clone().find(|(it, _)| is_same_name(it, name)) {
+        setting_text(value, false)
+    } else if let Some((_, value)) = settings.clone().find(|(it, _)| key_of(it) == name) {
         setting_text(value, false)
     } else if let Some(value) = options(record).remove(name) {
         value
@@ -183,7 +185,8 @@ fn sort_key(run: &Run, name: &str) -> Option<(f64, String)> {
     } else {
         return None;
     };
-    let number = text.parse().unwrap_or(f64::INFINITY);
+    // An option that stands beside the value of a file comes first.
+    let number = text.split(' ').next()?.parse().unwrap_or(f64::INFINITY);
     (!number.is_nan()).then_some((number, text))
 }
 
@@ -195,6 +198,12 @@ fn options(run: &RunSummary) -> BTreeMap<&str, String> {
 /// Returns the name of a setting without its file.
 fn key_of(setting: &str) -> &str {
     setting.split_once(':').map_or(setting, |(_, key)| key)
+}
+
+/// Whether each run with this setting of a file has also parsed it, which gives a better column.
+fn is_covered(name: &str, runs: &[Run]) -> bool {
+    let all = runs.iter().map(|run| &run.record.settings);
+    all.filter(|it| it.contains_key(name)).all(|it| it.keys().any(|parsed| covers(parsed, name)))
 }
 
 /// The columns that the first runs have decided.
@@ -217,8 +226,12 @@ impl<'a> Table<'a> {
             values.entry(name).or_default().insert(value.to_string());
         }
         let mut settings: Vec<&str> = values.keys().copied().collect();
-        settings
-            .sort_by_key(|it| Reverse((*it == sorted || key_of(it) == sorted, values[it].len())));
+        settings.retain(|name| is_wide || *name == sorted || !is_covered(name, runs));
+        // The folder of a run's outputs differs in each run, but says little.
+        let is_path = |name: &str| values[name].iter().any(|value| value.contains('/'));
+        settings.sort_by_key(|it| {
+            Reverse((*it == sorted || key_of(it) == sorted, !is_path(it), values[it].len()))
+        });
         settings.truncate(if is_wide { usize::MAX } else { MAX_SETTINGS });
         Self {
             is_wide,

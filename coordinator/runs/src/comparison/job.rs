@@ -5,6 +5,7 @@ use muster_apiserver::subject::{Result, Subject, internal};
 use muster_model::annotations::OBSERVE;
 use muster_model::run_record::{RunRecord, Software, SoftwareSource, THREADS_VARIABLE};
 use muster_model::secrets::{variable_without_secrets, without_secrets};
+use muster_model::threads::CHOSEN_THREADS_VARIABLE;
 use muster_model::{
     COMMIT_VARIABLE, ContainerSpec, DIRTY_VARIABLE, EnvSource, RELATIVE_TARGET, RoleSpec,
     VolumeSource, without_query,
@@ -114,7 +115,7 @@ fn add_container(facts: &mut Facts, container: &ContainerSpec, prefix: &str) {
         };
         // The record replaces the commit and the threads, if it has them.
         match name {
-            DIRTY_VARIABLE => {}
+            DIRTY_VARIABLE | CHOSEN_THREADS_VARIABLE => {}
             COMMIT_VARIABLE => facts.add(Section::Code, "commit", value),
             THREADS_VARIABLE => facts.add(Section::Environment, "threads", value),
             _ => facts.add(Section::Variables, format!("{prefix}{name}"), value),

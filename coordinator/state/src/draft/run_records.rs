@@ -61,7 +61,14 @@ impl Draft<'_> {
         }
         let mut record = self.provenances.get(id.job).cloned().unwrap_or_default();
         self.release_value(record.software.take());
-        record.software = self.share_value(software);
+        record.software = self.share_value(&Software { settings: None, ..software.clone() });
+        // A restarted program reports its software before it has parsed anything.
+        if let Some(settings) = &software.settings
+            && self.supports(Feature::ParsedSettings)
+        {
+            self.release_value(record.settings.take());
+            record.settings = self.share_value(settings);
+        }
         self.provenances.set(id.job, Some(record));
     }
 
@@ -133,6 +140,7 @@ impl Draft<'_> {
         let Some(record) = self.provenances.get(job).cloned() else { return };
         self.release_value(record.left_out);
         self.release_value(record.software);
+        self.release_value(record.settings);
         self.release_value(record.package_pins);
         self.release_value(record.links_out);
         self.release_value(record.observation);

@@ -50,8 +50,13 @@ pub(crate) fn jobs(view: View<'_>) -> Value {
     for id in listed_jobs(view) {
         let Some(mut record) = reader.job(id) else { continue };
         // These depend on the other runs and on the user, so they are not cached with the record.
-        if let Some(settings) = settings.get(&id).filter(|it| !it.values.is_empty()) {
-            Arc::make_mut(&mut record).values.add_parameters(settings.texts());
+        if let Some((source, settings)) = settings.get(&id) {
+            if let Some(parsed) = &source.given.parsed {
+                Arc::make_mut(&mut record).values.correct_options(parsed);
+            }
+            if !settings.values.is_empty() {
+                Arc::make_mut(&mut record).values.add_parameters(settings.texts());
+            }
         }
         let mut place = None;
         if let Some(uid) = &record.owner {
@@ -87,11 +92,12 @@ pub(crate) fn jobs(view: View<'_>) -> Value {
     table
 }
 
-fn recent_settings(view: View<'_>) -> HashMap<JobId, Settings> {
+fn recent_settings(view: View<'_>) -> HashMap<JobId, (Source, Settings)> {
     let jobs = settings::recent_jobs(view.state);
     let (ids, sources): (Vec<JobId>, Vec<Source>) =
         jobs.map(|(id, job)| (*id, Source::of(view.state, view.caller, job))).unzip();
-    ids.into_iter().zip(settings::by_project(view.folders, &sources)).collect()
+    let settings = settings::by_project(view.folders, &sources);
+    ids.into_iter().zip(sources.into_iter().zip(settings)).collect()
 }
 
 fn owner_of(view: View<'_>, id: JobId) -> Option<(ObjectKey, &Object)> {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use muster_model::run_record::ParsedSettings;
 use muster_model::{Timestamp, Uid};
+use muster_runs::settings::{parsed_option, setting_text};
 use muster_state::Owned;
 use serde_json::{Value, json};
 
@@ -78,9 +80,20 @@ impl Values {
         Self::new(parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())), metrics)
     }
 
+    /// Gives the options of a command the values that its program has used.
+    pub(super) fn correct_options(&mut self, parsed: &ParsedSettings) {
+        for (name, text) in &mut self.parameters {
+            if let Some((_, value)) = parsed_option(parsed, name) {
+                *text = truncate_text(&setting_text(value, false));
+            }
+        }
+    }
+
+    /// Adds the parameters whose names are new.
     pub(super) fn add_parameters<'n>(&mut self, added: impl Iterator<Item = (&'n str, String)>) {
         self.parameters.extend(added.map(|(name, value)| (truncate_text(name), value)));
-        self.parameters.sort();
+        self.parameters.sort_by(|left, right| left.0.cmp(&right.0));
+        self.parameters.dedup_by(|later, earlier| later.0 == earlier.0);
     }
 
     pub(super) fn parameters(&self) -> &[(String, String)] {

@@ -49,6 +49,13 @@ pub(super) fn text(datum: &Datum) -> Option<String> {
     bytes(datum).and_then(|bytes| String::from_utf8(bytes).ok())
 }
 
+/// Returns the entries of the Secrets that a replica uses, without surrounding white space.
+pub fn secret_texts(spec: &LaunchSpec) -> Vec<String> {
+    let secrets = spec.contents.iter().filter(|content| content.source.kind == SourceKind::Secret);
+    let texts = secrets.flat_map(|content| content.entries.values()).filter_map(text);
+    texts.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty()).collect()
+}
+
 /// Returns the registry credentials of the pod's pull secrets, each in the format that `docker
 /// login` writes.
 pub fn logins(spec: &LaunchSpec) -> Vec<String> {

@@ -32,6 +32,7 @@ impl Supervisor {
 
     pub(super) fn poll_health(&mut self) {
         self.training.observers.admit(|pid| self.children.is_in_program(pid));
+        self.poll_settings();
         if let Some(text) = self.training.observers.failure.take() {
             self.control.notice(text);
         }

@@ -46,6 +46,7 @@ impl Supervisor {
             source,
             python: self.namespaces.within(index, || python_of(program)).ok()?,
             threads: variable(THREADS_VARIABLE).and_then(|text| text.parse().ok()),
+            settings: self.control.software().and_then(|reported| reported.settings.clone()),
         })
     }
 }

@@ -59,7 +59,8 @@ impl Supervisor {
 
         self.observe_files();
         if crate::training::is_observed(&self.launch.spec.role.pod)
-            && let Err(error) = crate::training::install_observer(&self.directory)
+            && let Err(error) =
+                crate::training::install_observer(&self.directory, &self.launch.spec)
         {
             self.control.notice(format!("the training is not observed: {error}"));
         }

@@ -9,7 +9,7 @@ use std::os::unix::fs::{PermissionsExt as _, lchown, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
-use muster_model::PodSpec;
+use muster_model::{LaunchSpec, PodSpec, Rank};
 use muster_privileges::Account;
 
 use crate::machine::{random, socket};
@@ -25,6 +25,8 @@ const INITIAL_VARIABLES: &str = "MUSTER_INITIAL_VARIABLES";
 const MAX_NAMES_BYTES: usize = 16 << 10;
 /// The file whose presence switches on the observer of trainings.
 const OBSERVED_FILE: &str = "observed";
+/// The same for the hooks in the parsers of settings.
+const SETTINGS_FILE: &str = "settings";
 /// The file of [`HOOKS`] that Python has to find outside that package.
 const STARTUP_FILE: &str = "sitecustomize.py";
 
@@ -194,9 +196,18 @@ pub(crate) fn is_observed(pod: &PodSpec) -> bool {
     pod.options().is_observed() && !pod.is_service() && !is_notebook(&pod.main_container().command)
 }
 
-/// Makes every Python of a replica report the health of its training.
-pub(crate) fn install_observer(directory: &Path) -> io::Result<()> {
-    fs::write(directory.join(TRAINING_DIR).join(OBSERVED_FILE), "")?;
+/// Whether this is a replica whose program's settings are recorded.
+pub(crate) fn records_settings(spec: &LaunchSpec) -> bool {
+    (spec.id.rank == Rank(0) || spec.metrics.is_some()) && spec.role.pod.options().records_files()
+}
+
+/// Makes every Python of a replica report the health of its training, and perhaps its settings.
+pub(crate) fn install_observer(directory: &Path, spec: &LaunchSpec) -> io::Result<()> {
+    let folder = directory.join(TRAINING_DIR);
+    fs::write(folder.join(OBSERVED_FILE), "")?;
+    if records_settings(spec) {
+        fs::write(folder.join(SETTINGS_FILE), "")?;
+    }
     install_hooks(directory)
 }
 

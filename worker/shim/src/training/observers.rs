@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use muster_agent_core::training::sanitize_text;
 use muster_disk::ProcessStat;
 use muster_health::{Place, ProcessHealth, ProcessState, Signals};
+use muster_model::run_record::ParsedSettings;
 use muster_model::{Millis, ProcessRank};
 use serde::Deserialize;
 
@@ -29,6 +30,17 @@ enum Message {
     Signals(Box<Signals>),
     Failure(String),
     Logged(Vec<LoggedValue>),
+    Settings(ReportedSettings),
+}
+
+/// What a process has parsed. It may hold secrets.
+#[derive(Debug, Deserialize)]
+pub(crate) struct ReportedSettings {
+    pub(crate) values: ParsedSettings,
+    /// The names of settings, each with a variable of the process that has the same value.
+    pub(crate) variables: Vec<(String, String)>,
+    /// Whether the process has made a step of an optimizer.
+    pub(crate) trained: bool,
 }
 
 /// A number that a framework has logged. It is sent as a list.
@@ -52,6 +64,8 @@ pub(crate) struct Observers {
     pub(crate) failure: Option<String>,
     /// The values for the curves, until they are taken.
     pub(crate) logged: Vec<LoggedValue>,
+    /// The settings and the processes that have sent them, until they are taken.
+    pub(crate) settings: Vec<(Option<i32>, ReportedSettings)>,
 }
 
 #[derive(Debug)]
@@ -88,6 +102,7 @@ impl Observers {
         let signals = match serde_json::from_slice(line) {
             Ok(Message::Signals(signals)) => bounded(*signals),
             Ok(Message::Logged(values)) => return self.logged.extend(values),
+            Ok(Message::Settings(settings)) => return self.settings.push((pid, settings)),
             Ok(Message::Failure(text)) => return self.fail(&text),
             Err(error) => return self.fail(&format!("an observer's report is invalid: {error}")),
         };
