@@ -6,6 +6,7 @@
 mod series;
 #[cfg(test)]
 mod tests;
+pub mod vocabulary;
 
 use std::collections::BTreeMap;
 
@@ -210,6 +211,13 @@ impl Curve {
     /// The latest point, whose value may not be finite.
     pub fn last(&self) -> Option<Point> {
         self.points.last().copied()
+    }
+
+    /// Whether the program has only printed one value for it, as it would print a setting. Each of
+    /// its ranks may have done so.
+    pub fn is_printed_constant(&self) -> bool {
+        let is_first = |point: &Point| point.value().total_cmp(&self.points[0].value()).is_eq();
+        self.source == Source::Output && self.points.iter().all(is_first)
     }
 
     /// A point with the lowest finite value.

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
+use crate::curves::{is_named_loss, vocabulary};
 use crate::{JobPhase, RunNumber};
 
 /// The annotation in which a repetition names its run, such as `train@1`. A coordinator of 0.5
@@ -61,9 +62,25 @@ pub struct RunSummary {
     /// The last value of each curve.
     #[serde(default)]
     pub metrics: BTreeMap<String, LastValue>,
+    /// The `metrics` that were printed with only one value. Many of them are settings.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub printed_constants: BTreeSet<String>,
 }
 
 impl RunSummary {
+    /// Returns the last values, beginning with losses and evaluations. Printed settings come last.
+    pub fn results(&self) -> Vec<(&str, f64)> {
+        let mut all = Vec::from_iter(self.metrics.iter().map(|(name, it)| (name.as_str(), it.0)));
+        all.sort_by_cached_key(|(name, _)| {
+            let is_constant = self.printed_constants.contains(*name);
+            // The name of a setting such as `eval_steps` says nothing.
+            let is_evaluation = !is_constant && vocabulary::names_an_evaluation(name);
+            let is_result = is_evaluation || is_named_loss(name) || vocabulary::is_metric(name);
+            (!is_result, is_constant, !is_named_loss(name), !is_evaluation)
+        });
+        all
+    }
+
     /// Returns the name that stays with the run, such as `train@2`, if it has one.
     pub fn id(&self) -> Option<String> {
         self.number.map(|number| format!("{}@{}", self.name, number.0))
@@ -135,6 +152,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn results_lead_with_losses_and_evaluations_and_end_with_printed_settings() {
+        let curves = ["eval_loss", "loss", "eval_top1", "accuracy", "grad_norm"];
+        let constants = ["test accuracy", "adam_epsilon", "eval_steps"];
+        let names = curves.into_iter().chain(constants);
+        let run = RunSummary {
+            metrics: names.map(|name| (name.to_owned(), LastValue(1.0))).collect(),
+            printed_constants: constants.map(String::from).into(),
+            ..RunSummary::default()
+        };
+        assert_eq!(
+            Vec::from_iter(run.results().into_iter().map(|(name, _)| name)).join(", "),
+            "eval_loss, loss, eval_top1, accuracy, test accuracy, grad_norm, adam_epsilon, eval_steps"
+        );
+    }
 
     #[test]
     fn a_record_of_version_0_4_opens_and_a_diverged_metric_survives() {

@@ -113,9 +113,9 @@ impl Description {
         });
         let python = self.python.iter();
         let python = python.map(|it| format!("{}, {} packages", it.version, it.packages.len()));
-        let metrics = self.run.metrics.iter();
+        let metrics = self.run.results().into_iter();
         // Programs report their values with the precision of an `f32`.
-        let metrics = metrics.map(|(name, value)| format!("{name} = {}", value.0 as f32));
+        let metrics = metrics.map(|(name, value)| format!("{name} = {}", value as f32));
 
         let mut fields = vec![
             ("Repeats", self.run.repeats.iter().cloned().collect()),

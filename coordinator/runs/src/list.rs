@@ -61,6 +61,7 @@ pub(crate) fn summary(state: &State, job: &Job) -> serde_json::Result<RunSummary
     add_progress(&mut run, state, job);
     for (name, curve) in state.curves(job.id).iter().flat_map(|curves| curves.iter()) {
         run.metrics.extend(curve.last().map(|last| (name.to_owned(), LastValue(last.value()))));
+        run.printed_constants.extend(curve.is_printed_constant().then(|| name.to_owned()));
     }
     Ok(run)
 }

@@ -7,6 +7,7 @@ mod bar;
 mod diagnostics;
 pub(crate) mod event_files;
 mod keywords;
+mod meter;
 mod output;
 pub(crate) mod points;
 mod printed;
@@ -28,6 +29,7 @@ use muster_model::{Metric, Timestamp};
 use bar::Bar;
 pub(crate) use bar::is_progress_bar;
 use diagnostics::Diagnostics;
+use meter::Meter;
 use points::{Layout, PointWriter, Record};
 use printed::Notation;
 use track::Track;
@@ -72,6 +74,7 @@ pub(crate) struct Recorder {
     tracks: BTreeMap<String, Track>,
     diagnostics: Diagnostics,
     bar: Bar,
+    meter: Meter,
     /// How many names each source has introduced.
     name_counts: BTreeMap<Source, usize>,
     next_id: u16,
@@ -104,6 +107,7 @@ impl Recorder {
             tracks: BTreeMap::new(),
             diagnostics: Diagnostics::default(),
             bar: Bar::default(),
+            meter: Meter::default(),
             name_counts: BTreeMap::new(),
             next_id: 0,
             writer: PointWriter::new(log, limit_bytes),

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use muster_client::{Client, api};
 use muster_launch::shell::shell_line;
-use muster_model::curves::is_named_loss;
 use muster_model::run_summary::RunSummary;
 use muster_runs::parameters;
 use muster_runs::settings::{covers, is_same_name, setting_text};
@@ -303,13 +302,12 @@ impl<'a> Table<'a> {
     }
 
     fn metrics(&self, run: &RunSummary) -> String {
-        let mut metrics: Vec<_> = run.metrics.iter().collect();
-        // Programs also print settings as `name=number`, and the row has room for only a few.
-        metrics.sort_by_key(|(name, _)| (*name != self.sorted, !is_named_loss(name)));
+        let mut metrics = run.results();
+        metrics.sort_by_key(|(name, _)| *name != self.sorted);
         let limit = if self.is_wide { usize::MAX } else { MAX_METRICS };
         let mut words = Vec::new();
         for (name, value) in metrics.iter().take(limit) {
-            words.push(format!("{}={}", name.escape_debug(), rounded(value.0)));
+            words.push(format!("{}={}", name.escape_debug(), rounded(*value)));
         }
         if metrics.len() > limit {
             words.push("...".to_owned());

@@ -4,9 +4,9 @@
 //! would replace the earlier points.
 
 use muster_model::Timestamp;
-use muster_model::curves::Axis;
+use muster_model::curves::{Axis, vocabulary};
 
-use super::printed::{Notation, Printed, vocabulary};
+use super::printed::{Notation, Printed};
 
 /// One drawing of a bar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,14 +59,14 @@ pub(super) struct Shown {
 
 impl Shown {
     pub(super) fn new(at: Timestamp, printed: Printed<'_>) -> Self {
-        let Printed { name, evaluation, notation, position, value } = printed;
+        let Printed { name, evaluation, notation, position, value, .. } = printed;
         let name = name.to_owned();
         Self { name, evaluation, notation, position, value, at, is_recorded: false }
     }
 
     pub(super) fn printed(&self) -> Printed<'_> {
         let Self { evaluation, notation, position, value, .. } = *self;
-        Printed { name: &self.name, evaluation, notation, position, value }
+        Printed { name: &self.name, evaluation, notation, position, value, in_parentheses: None }
     }
 
     fn repeats(&self, earlier: &Self) -> bool {

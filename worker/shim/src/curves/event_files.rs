@@ -16,8 +16,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use muster_agent_core::training::sanitize_text;
 use muster_model::curves::Axis;
+use muster_model::curves::vocabulary::QUALIFIERS;
 
-use super::printed::vocabulary::QUALIFIERS;
 use super::{Measurement, Source};
 use crate::machine::cgroup::Groups;
 use crate::metrics::{EventFile, Scalar};

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use super::printed::vocabulary::METRICS;
+use muster_model::curves::vocabulary::METRICS;
 
 /// These begin diagnostics whose later lines may look like values.
 const DIAGNOSTICS: [&str; 2] = ["File \"", "Warning: "];

@@ -3,10 +3,12 @@
 use std::borrow::Cow;
 
 use muster_model::Timestamp;
+use muster_model::curves::vocabulary;
 
 use super::bar::{Drawing, Shown};
 use super::diagnostics::Diagnostics;
-use super::printed::{self, Notation, Printed, vocabulary};
+use super::meter::Reading;
+use super::printed::{self, Notation, Printed};
 use super::{Measurement, Recorder, Source, Track, keywords, logged_name};
 use crate::collector::Lines;
 use crate::metrics::without_colours;
@@ -49,8 +51,17 @@ impl Recorder {
         }
 
         self.bar.note_line(&line);
+        if let Some(reading) = Reading::of(at, &line) {
+            let mut ended = self.bar.take();
+            ended.extend(self.meter.read(reading));
+            for shown in ended {
+                self.record_printed(shown.at, shown.printed());
+            }
+            return;
+        }
+
         printed::parse(&line, |printed| {
-            self.record_bar();
+            self.record_held();
             if printed.notation == Notation::Explicit && printed.evaluation.is_none() {
                 self.record_assigned(at, printed);
             } else {
@@ -77,11 +88,12 @@ impl Recorder {
     /// Records the end of a stream, which may lack a newline.
     pub(crate) fn last_line(&mut self, at: Timestamp, line: &[u8]) {
         self.line(at, line);
-        self.record_bar();
+        self.record_held();
     }
 
-    fn record_bar(&mut self) {
-        for shown in self.bar.take() {
+    /// Records the values of a bar or an evaluation, which a later line could have replaced.
+    fn record_held(&mut self) {
+        for shown in self.bar.take().into_iter().chain(self.meter.take()) {
             self.record_printed(shown.at, shown.printed());
         }
     }
@@ -89,7 +101,7 @@ impl Recorder {
     /// A curve has the name that the program prints, because users ask for it by that name. It gets
     /// a word such as `val` only if it would otherwise be mixed with another.
     fn record_printed(&mut self, at: Timestamp, printed: Printed<'_>) {
-        let Printed { name, evaluation, notation, position, value } = printed;
+        let Printed { name, evaluation, notation, position, value, .. } = printed;
         let measurement = Measurement { source: Source::Output, position, at, value };
 
         if let Some(track) = self.tracks.get(name)

@@ -3,10 +3,9 @@
 
 #[cfg(test)]
 mod tests;
-pub(super) mod vocabulary;
 mod words;
 
-use muster_model::curves::Axis;
+use muster_model::curves::{Axis, vocabulary};
 use muster_model::names_a_secret;
 
 use self::words::{Number, Separator, Word};
@@ -31,6 +30,8 @@ pub(super) struct Printed<'l> {
     pub(super) notation: Notation,
     pub(super) position: Option<(Axis, u64)>,
     pub(super) value: f64,
+    /// The second number of `loss: 0.5 (0.4)`.
+    pub(super) in_parentheses: Option<f64>,
 }
 
 /// A word with a number after it.
@@ -63,7 +64,8 @@ pub(super) fn parse(line: &str, mut found: impl FnMut(Printed<'_>)) {
             Some(_) if vocabulary::has_qualifier(name) || vocabulary::is_position(name) => None,
             evaluation => evaluation,
         };
-        found(Printed { name, evaluation, notation, position, value: pair.number.value });
+        let Number { value, in_parentheses, .. } = pair.number;
+        found(Printed { name, evaluation, notation, position, value, in_parentheses });
     }
 }
 

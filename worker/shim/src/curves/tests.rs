@@ -265,6 +265,33 @@ fn the_file_has_the_latest_value_of_each_repeated_step() {
 }
 
 #[test]
+fn an_evaluation_that_prints_running_means_gives_its_last_one() {
+    let mut lab = Lab::new(MAX_POINT_BYTES);
+    let output = "\
+        Train: 0 [ 50/100 ( 50%)]  Loss: 2.5 (3.0)\n\
+        Test: [   0/4]  Loss:   0.9 ( 0.9)  Acc@1:  95.000 ( 95.000)\n\
+        Test: [   4/4]  Loss:   2.3 ( 0.8)  Acc@1:   0.000 ( 61.000)\n\
+        Test (EMA): [   4/4]  Loss:   2.3 ( 0.7)  Acc@1:   0.000 ( 11.000)\n\
+        Test: [ 1/25]\tAcc@1  90.00 ( 90.00)\n\
+        Test: [21/25]\tAcc@1  50.00 ( 72.50)\n\
+        Test: [ 1/25]\tAcc@1  85.00 ( 85.00)\n\
+        Test: [21/25]\tAcc@1  50.00 ( 80.00)\n\
+        test auc: 0.9 (0.01)\n\
+        Test: [21/25]\tAcc@1  50.00 ( 81.00)\n";
+    for line in output.lines() {
+        lab.recorder.line(NOW, line.as_bytes());
+    }
+    lab.recorder.last_line(NOW, b"");
+
+    let summary = lab.summary();
+    let values =
+        |name| Vec::from_iter(summary.get(name).unwrap().points.iter().map(|it| it.value()));
+    assert_eq!(values("Acc@1"), [61.0, 72.5, 80.0, 81.0]);
+    assert_eq!(values("EMA Acc@1"), [11.0]);
+    assert_eq!([values("Loss"), values("test Loss"), values("test auc")], [[2.5], [0.8], [0.9]]);
+}
+
+#[test]
 fn printed_steps_that_start_again_lose_nothing() {
     let mut lab = Lab::new(MAX_POINT_BYTES);
     for line in ["step=1 loss=4", "step=2 loss=3", "step=1 loss=2", "step=2 loss=1"] {

@@ -1,6 +1,7 @@
 //! Splits a line into the words that may be names, and reads what surrounds each.
 
-use super::vocabulary;
+use muster_model::curves::vocabulary;
+
 use crate::metrics::split_number;
 
 /// More words in a row than in `best val loss` are a sentence.
@@ -39,6 +40,8 @@ pub(super) enum Separator {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Number {
     pub(super) value: f64,
+    /// A further number that follows in parentheses.
+    pub(super) in_parentheses: Option<f64>,
     pub(super) separator: Separator,
     pub(super) is_integer: bool,
     /// Whether it has enough digits to be a password.
@@ -163,6 +166,11 @@ fn percentage(text: &str) -> Option<f64> {
     unit.starts_with("%)").then_some(share)
 }
 
+fn in_parentheses(text: &str) -> Option<f64> {
+    let (number, rest) = split_number(text.strip_prefix(" (")?.trim_ascii_start())?;
+    rest.starts_with(')').then(|| number.parse().ok())?
+}
+
 impl Number {
     fn at_start(text: &str, separator: Separator) -> Option<Self> {
         let (number, rest) = split_number(text)?;
@@ -181,6 +189,7 @@ impl Number {
         let is_in_integer = |byte: u8| matches!(byte, b'0'..=b'9' | b',' | b'+' | b'-');
         Some(Self {
             value: number.parse().or_else(|_| number.replace(',', "").parse()).ok()?,
+            in_parentheses: in_parentheses(rest),
             separator,
             is_integer: number.trim_end_matches('.').bytes().all(is_in_integer),
             is_long_integer: digits >= MIN_SECRET_DIGITS && !has_fraction,
