@@ -23,6 +23,11 @@ CACHE_VARIABLES = ("_CACHE", "_CACHE_DIR", "_CACHE_HOME", "HF_HOME", "TORCH_HOME
 MAX_SOURCE_BYTES = 1_000_000
 MAX_COPIES = 200
 MAX_REMEMBERED = 50_000
+# The files of a data set must cost little, and leave room for the other inputs.
+MAX_INPUTS = 200
+MAX_INPUTS_PER_FOLDER = 10
+MAX_INPUT_NOTES_BYTES = 256 << 10
+SYSTEM_FOLDERS = ("/etc/", "/lib/", "/opt/", "/run/", "/sys/", "/usr/", "/var/", f"{sys.prefix}/")
 # The name of a copy that does not exist.
 UNKNOWN_VERSION = "0"
 # A program may rewrite a file at each step.
@@ -48,6 +53,9 @@ class Observer:
         self._unwrapped = dict(NATIVE_WRITERS)
         # The time of the last record of each kind for a path.
         self._noted: dict[tuple[str, str], int] = {}
+        # The inputs that were noted, by the folders from which the program has named them.
+        self._inputs: dict[str, set[str]] = {}
+        self._input_count = 0
         self._is_full = False
         self._append("start", "", "/")
 
@@ -64,6 +72,8 @@ class Observer:
             self._note_read(path)
         if flags & (os.O_WRONLY | os.O_RDWR):
             self._note_write("write" if flags & os.O_TRUNC else "append", path)
+        elif self._input_count < MAX_INPUTS:
+            self._note_input(os.fsdecode(path))
 
     def _is_library(self, path: str) -> bool:
         return path.startswith(self._skipped) or "/site-packages/" in path
@@ -96,6 +106,33 @@ class Observer:
             else:
                 version = "" if found.st_ctime_ns < self._since_ns else self._copy(path, found)
             self._append("read", version, path)
+
+    def _note_input(self, opened: str) -> None:
+        """Notes the size and the times of a file. The agent hashes it after the run."""
+        folder = opened.rpartition("/")[0]
+        noted = self._inputs.get(folder, ())
+        is_known = opened in noted or len(noted) >= MAX_INPUTS_PER_FOLDER
+        if is_known or opened.endswith((".py", ".pyc")) or self._is_library(opened):
+            return
+        path = os.path.abspath(opened)
+        if path.startswith(self._root):
+            is_input = "/.git/" not in path and not _is_in_checkpoint(path)
+        else:
+            is_of_tools = "/." in path or "cache/" in path or path.startswith(self._scratch)
+            is_input = not is_of_tools and not path.startswith(SYSTEM_FOLDERS)
+        if not is_input or not os.path.isfile(path):
+            return
+
+        found = os.stat(path)
+        self._inputs.setdefault(folder, set()).add(opened)
+        self._input_count += 1
+        notes = os.open(f"{self._folder}/inputs", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        try:
+            if os.fstat(notes).st_size < MAX_INPUT_NOTES_BYTES:
+                note = f"{found.st_size} {found.st_mtime_ns} {found.st_ctime_ns} {path}\0"
+                os.write(notes, os.fsencode(note))
+        finally:
+            os.close(notes)
 
     def _copy(self, path: str, found: os.stat_result) -> str:
         """Returns the name of this version of a file. The copy is missing if it exceeds a limit."""

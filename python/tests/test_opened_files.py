@@ -91,3 +91,21 @@ def test_bytecode_that_hides_an_edit_leaves_the_version_unknown(run):
 def test_writes_are_told_from_appends_and_include_renames(run):
     program = "import os; open('log', 'a'); open('new', 'wb'); os.replace('new', 'best.pt')"
     assert set(run.start(program)[1]) == {("append", "log"), ("write", "new"), ("write", "best.pt")}
+
+
+def test_writes_outside_the_project_are_noted_except_in_caches(run):
+    (run.project.parent / "disk" / "hub_cache").mkdir(parents=True)
+    (run.project / "out").symlink_to("../disk")
+    program = "open('out/model.pt', 'w'); open('out/hub_cache/blob', 'w'); open('/dev/null', 'w')"
+    assert list(run.start(program)[1]) == [("write", "../disk/model.pt")]
+
+
+def test_the_files_of_a_data_set_leave_room_for_other_inputs(run):
+    (run.project / "images").mkdir()
+    names = [f"images/{number}.png" for number in range(300)] + ["labels.csv"]
+    for name in names:
+        (run.project / name).write_text("abc")
+    run.start(f"for name in {names} * 2 + ['/etc/passwd']: open(name).close()")
+    notes = [note.split(" ") for note in (run.opened / "inputs").read_text().split("\0")[:-1]]
+    expected = [("3", str(run.project / name)) for name in names[:10] + names[-1:]]
+    assert [(size, path) for size, _, _, path in notes] == expected

@@ -1,6 +1,6 @@
 //! What a node has seen a run in place read and write (ADR 88).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -46,8 +46,22 @@ pub struct Observation {
     /// The JSON, YAML and TOML files of the code that it has opened. Empty if that is unknown.
     #[serde(default)]
     pub settings_read: BTreeSet<String>,
+    /// The first other files that Python has read, named like outputs. Empty until it has ended.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub inputs: BTreeMap<String, Input>,
     /// `None` until the program has ended.
     pub outputs: Option<Vec<Output>>,
+}
+
+/// A file as it was when a run read it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Input {
+    pub size: u64,
+    /// In nanoseconds since the Unix epoch.
+    pub modified_ns: i64,
+    /// `None` if it is large, may be a secret, or has changed before the run's end.
+    pub digest: Option<String>,
 }
 
 /// A file that was written during a run, or many files in one folder.

@@ -12,6 +12,7 @@ use muster_apiserver::subject::{Result, Subject};
 use muster_folders::{Digest, Store};
 use muster_kinds::pipelines::RUNS;
 use muster_model::JobId;
+use muster_model::observation::Input;
 use muster_model::run_record::{Code, LeftOut};
 use muster_state::State;
 use serde::{Deserialize, Serialize};
@@ -77,6 +78,8 @@ struct Facts {
     values: Vec<((Section, String), String)>,
     /// The address and the digest of the version that is mounted at each path.
     versions: BTreeMap<String, (Option<String>, String)>,
+    /// The files that a job has read besides its code, if the caller may know them.
+    inputs: BTreeMap<String, Input>,
     /// The sections that were not recorded. Their rows would look like removals.
     unknown: Vec<Section>,
     /// `None` for a pipeline without code of a project.
@@ -99,6 +102,7 @@ impl Facts {
             run: RunName::of(subject),
             values: Vec::new(),
             versions: BTreeMap::new(),
+            inputs: BTreeMap::new(),
             unknown: Vec::new(),
             code: None,
             is_code_uncertain: false,
@@ -232,6 +236,7 @@ fn add_parsed_settings(all: &mut [Facts]) {
 
 fn compare_facts(mut all: Vec<Facts>, store: Option<&Store>) -> Result<Comparison> {
     add_digests(&mut all);
+    job::add_common_inputs(&mut all);
     job::clear_unused_images(&mut all);
     add_parsed_settings(&mut all);
     let sources: Option<Vec<&Source>> = all.iter().map(|run| run.settings.as_ref()).collect();

@@ -23,7 +23,7 @@ use muster_state::{Job, Owned, State};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-pub use self::given::{Given, covers, is_same_name, parsed_option};
+pub use self::given::{Given, covers, is_same_name, parsed_option, without_file_value};
 use crate::access::{readable_code, require_access};
 use crate::parameters;
 use crate::record::measured_role;

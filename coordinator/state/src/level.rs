@@ -186,6 +186,8 @@ pub enum Feature {
     FindingsOfWeights,
     /// The settings that the program of a run has parsed.
     ParsedSettings,
+    /// The sizes, times and digests of the files that a run in place has read.
+    InputDigests,
     /// Marks for the files that private runs have overwritten in shared folders.
     SharedOutputs,
     /// The number of threads that a job's processes keep.
@@ -371,7 +373,8 @@ impl Feature {
             Self::EarlierClaimFiles
             | Self::SharedOutputs
             | Self::FindingsOfWeights
-            | Self::ParsedSettings => Level::V0_7,
+            | Self::ParsedSettings
+            | Self::InputDigests => Level::V0_7,
         }
     }
 
@@ -429,6 +432,7 @@ impl fmt::Display for Feature {
             Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",
             Self::Findings => "findings and hang-after",
+            Self::InputDigests => "the digests of the inputs of runs",
             Self::ParsedSettings => "the settings that programs have parsed",
             Self::FindingsOfWeights => "the exclusion of trials whose weights are not finite",
             Self::SharedOutputs => "the outputs of private runs in shared folders",

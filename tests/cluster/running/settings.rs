@@ -1,6 +1,6 @@
-//! The settings of runs are those that their programs have used.
+//! The settings and the inputs of runs are those that their programs have used.
 
-use muster_tests::Outcome;
+use muster_tests::{Browser, Outcome};
 use serde_json::{Value, json};
 
 use super::Project;
@@ -71,6 +71,29 @@ fn the_list_the_description_and_the_comparison_have_what_argparse_gave() {
 }
 
 #[test]
+#[ignore = "verify: needs Chromium"]
+fn the_page_filters_by_the_values_that_were_used() {
+    let Some(browser) = Browser::start() else { return };
+    let project = Project::new("fit.py", PARSING);
+    for (name, rate, options) in [("low", 0.02, "--batch-size 8"), ("high", 0.01, "--lr 0.9")] {
+        project.write("params.json", &json!({"lr": rate}).to_string());
+        muster(&project, &format!("run --no-install --name {name} -- python3 fit.py {options}"));
+    }
+
+    let tab = crate::web::log_in(&browser, &project.instance);
+    let names = "[...document.querySelectorAll('td.name a')].map(it => it.innerText).join()";
+    for (filter, name) in [
+        ("lr%3C0.03", "low"),
+        ("params.json:lr%3E0.5", "high"),
+        ("batch-size%3D16", "low"),
+        ("batch_size%3D64", "high"),
+    ] {
+        tab.go(&format!("/jobs?filter={filter}"));
+        tab.wait(&format!("{names} == '{name}'"));
+    }
+}
+
+#[test]
 fn without_a_known_parser_an_option_stands_beside_the_value_of_its_file() {
     let project = Project::new("fit.sh", "");
     for (rate, options) in [(0.3, ""), (0.01, " --lr 0.9"), (0.5, " --lr 5e-1")] {
@@ -79,4 +102,39 @@ fn without_a_known_parser_an_option_stands_beside_the_value_of_its_file() {
     }
     let expected = [json!(0.3), json!(0.5), json!("0.9 (file: 0.01)")];
     assert_eq!(listed(&project, "lr"), expected.map(|value| json!({"params.json:lr": value})));
+}
+
+#[test]
+fn an_input_that_has_changed_is_named_by_a_comparison_and_a_repetition() {
+    let program = "open('own.bin', 'w').close()\n\
+        for name in 'rows.csv', 'same.npy', '.env', 'own.bin', 'params.json': open(name).read()";
+    let project = Project::new("fit.py", program);
+    project.write("params.json", "{}");
+    project.write(".env", "PIN=1234");
+    for rows in ["1,2", "3,4"] {
+        project.write("rows.csv", rows);
+        project.write("same.npy", "written again");
+        muster(&project, "run --no-install -- python3 fit.py");
+    }
+
+    let described = muster(&project, "describe fit@1 -o json").json();
+    let inputs = described["run"]["observation"]["inputs"].as_object().unwrap();
+    let hashed =
+        Vec::from_iter(inputs.iter().map(|(name, it)| (&**name, it["digest"].is_string())));
+    assert_eq!(hashed, [(".env", false), ("rows.csv", true), ("same.npy", true)]);
+
+    let comparison = muster(&project, "diff fit@1 fit@2 -o json").json();
+    let rows = comparison["different"].as_array().unwrap().iter();
+    assert_eq!(Vec::from_iter(rows.map(|row| &row["name"])), ["rows.csv"]);
+
+    let shares = "--share rows.csv --share ./same.npy";
+    let messages = muster(&project, &format!("run --from fit@1 --dry-run {shares}")).stderr;
+    let warnings = Vec::from_iter(messages.lines().filter_map(|it| it.split_once("warning: ")));
+    assert_eq!(
+        Vec::from_iter(warnings.into_iter().map(|(_, text)| text)),
+        [
+            "rows.csv has changed since fit@1 read it",
+            "fit@1 has read .env, which only --share PATH gives a repetition"
+        ]
+    );
 }

@@ -8,8 +8,11 @@ use super::run;
 
 const PACKAGES: &str = "numpy==2.0.2";
 const TRAINING: &str = "
-import os, sys, numpy
+import argparse, os, sys, numpy
 from model import STEPS
+parser = argparse.ArgumentParser()
+parser.add_argument('--rounds', default=STEPS)
+parser.parse_known_args()
 targets = numpy.loadtxt('/data/targets.txt')
 random = numpy.random.default_rng([int(os.environ[name]) for name in ('SEED', 'RANK')])
 inputs, weights = random.normal(size=(len(targets), 8)), random.normal(size=8)
@@ -74,6 +77,7 @@ fn the_first_of_three_runs_is_repeated_bit_for_bit_and_compared() {
     for row in ["lr\t0.01\t0.02", "SEED\t1\t2", "data://targets@1\tdata://targets@2", "loss\t"] {
         tab.wait_for_text("tr", row);
     }
+    tab.wait_for_text("tr", "rounds\t5\t9");
     tab.wait_for_text(".added", "+STEPS = 9  # <img src=x>");
     assert_eq!(tab.run("document.querySelectorAll('main img').length"), 0);
 
@@ -82,5 +86,10 @@ fn the_first_of_three_runs_is_repeated_bit_for_bit_and_compared() {
     let muster = format!("chmod 600 token; MUSTER_TOKEN_FILE=token {}", muster_binary().display());
     let seen = cluster.shell(&format!("{muster} diff train@1 train@2")).ok();
     assert!(seen.stdout.contains("SEED") && !seen.stdout.contains("STEPS"), "{seen:#?}");
+    for command in ["diff train@1 train@2 -o json", "describe train -o json", "get runs -o json"] {
+        assert!(run(&cluster, command).stdout.contains("rounds"), "{command}");
+        let seen = cluster.shell(&format!("{muster} {command}")).ok();
+        assert!(!seen.stdout.contains("rounds"), "{seen:#?}");
+    }
     assert!(seen.stderr.contains("who may copy its files"), "{seen:#?}");
 }

@@ -10,7 +10,7 @@ use muster_client::{Client, api};
 use muster_launch::shell::shell_line;
 use muster_model::run_summary::RunSummary;
 use muster_runs::parameters;
-use muster_runs::settings::{covers, is_same_name, setting_text};
+use muster_runs::settings::{covers, is_same_name, setting_text, without_file_value};
 use serde_json::{Value, json};
 
 use super::{Filter, Listing, Run, fetch};
@@ -184,8 +184,7 @@ fn sort_key(run: &Run, name: &str) -> Option<(f64, String)> {
     } else {
         return None;
     };
-    // An option that stands beside the value of a file comes first.
-    let number = text.split(' ').next()?.parse().unwrap_or(f64::INFINITY);
+    let number = without_file_value(&text).parse().unwrap_or(f64::INFINITY);
     (!number.is_nan()).then_some((number, text))
 }
 

@@ -3,6 +3,7 @@
 use muster_apiserver::Caller;
 use muster_apiserver::subject::{Result, Subject, internal};
 use muster_model::annotations::OBSERVE;
+use muster_model::observation::Input;
 use muster_model::run_record::{RunRecord, Software, SoftwareSource, THREADS_VARIABLE};
 use muster_model::secrets::{variable_without_secrets, without_secrets};
 use muster_model::threads::CHOSEN_THREADS_VARIABLE;
@@ -13,7 +14,7 @@ use muster_model::{
 use muster_state::State;
 
 use super::{Facts, Section};
-use crate::access::readable_code;
+use crate::access::{readable_code, require_access};
 use crate::list::summary;
 use crate::parameters;
 use crate::record::{self, measured_role};
@@ -43,6 +44,9 @@ pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result
     }
     add_software(&mut facts, record.software.as_ref());
     add_inputs(&mut facts, &record);
+    if require_access(caller, job).is_ok() {
+        facts.inputs.extend(record.observation.into_iter().flat_map(|it| it.inputs));
+    }
 
     if let Some(status) = state.status(job.id) {
         facts.add(Section::Results, "phase", summary(state, job).map_err(internal)?.phase);
@@ -60,6 +64,25 @@ pub(super) fn clear_unused_images(all: &mut [Facts]) {
             if *section == Section::Environment && name.ends_with(IMAGE_ROW) {
                 "none".clone_into(value);
             }
+        }
+    }
+}
+
+/// Adds the files that all runs have read. A record has only the first files of a data set, so one
+/// that it lacks is no difference.
+pub(super) fn add_common_inputs(all: &mut [Facts]) {
+    let paths = Vec::from_iter(all.iter().take(1).flat_map(|run| run.inputs.keys().cloned()));
+    for path in paths {
+        let versions = all.iter().map(|run| run.inputs.get(&path).cloned());
+        let Some(versions) = versions.collect::<Option<Vec<_>>>() else { continue };
+        let has_digests = versions.iter().all(|version| version.digest.is_some());
+        for (run, Input { size, modified_ns, digest }) in all.iter_mut().zip(versions) {
+            let identity = match digest {
+                Some(digest) if has_digests => format!("{digest:.19}"),
+                _ => jiff::Timestamp::from_nanosecond(modified_ns.into())
+                    .map_or_else(|_| modified_ns.to_string(), |time| format!("modified {time}")),
+            };
+            run.add(Section::Data, &path, format!("{size} bytes, {identity}"));
         }
     }
 }

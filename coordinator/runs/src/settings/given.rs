@@ -7,6 +7,8 @@ use serde_json::Value;
 
 use super::setting_text;
 
+const FILE_VALUE_START: &str = " (file: ";
+
 /// What a run is known to have got, whatever its files say.
 #[derive(Debug, Clone, Default)]
 pub struct Given {
@@ -61,11 +63,16 @@ impl Given {
         let of_file = setting_text(value, false);
         match found {
             Some((_, given)) if !is_same_value(given, &of_file) => {
-                format!("{given} (file: {of_file})").into()
+                format!("{given}{FILE_VALUE_START}{of_file})").into()
             }
             _ => value.clone(),
         }
     }
+}
+
+/// Returns the part of a setting's text by which runs are sorted and filtered.
+pub fn without_file_value(text: &str) -> &str {
+    text.split_once(FILE_VALUE_START).map_or(text, |(given, _)| given)
 }
 
 /// Ignores how numbers, switches and lists are spelled.

@@ -1,6 +1,6 @@
 //! Stores the code that a node has seen a run in place execute, before its report is committed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_driver::Driver;
 use muster_folders::{Store, StoredCode};
@@ -45,6 +45,7 @@ impl SentCode {
             is_code_final: false,
             // The run may have opened more files since.
             settings_read: BTreeSet::new(),
+            inputs: BTreeMap::new(),
             outputs: run.observation.outputs.take(),
             ..known.clone()
         };

@@ -22,7 +22,11 @@ impl Draft<'_> {
         }
         let mut record = self.provenance(id.job);
         self.release_value(record.observation.take());
-        record.observation = self.share_value(&run.observation);
+        let mut observation = run.observation.clone();
+        if !self.supports(Feature::InputDigests) {
+            observation.inputs.clear();
+        }
+        record.observation = self.share_value(&observation);
         if run.code.is_some() {
             record.observed_code.clone_from(&run.code);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_model::run_record::ParsedSettings;
 use muster_model::{Timestamp, Uid};
-use muster_runs::settings::{parsed_option, setting_text};
+use muster_runs::settings::{parsed_option, setting_text, without_file_value};
 use muster_state::Owned;
 use serde_json::{Value, json};
 
@@ -147,7 +147,8 @@ impl Record {
             Column::State => return text_key(&self.phase),
             Column::Pipeline => return text_key(&self.pipeline),
             Column::Parameter(name) => {
-                return find(&self.values.parameters, name).map(|value| SortKey::parse(value));
+                let text = find(&self.values.parameters, name)?;
+                return Some(SortKey::parse(without_file_value(text)));
             }
             Column::Number => self.number? as f64,
             Column::Created => self.created?.0 as f64,

@@ -1,5 +1,7 @@
 //! `muster run --from`: repeats a run from its record.
 
+mod inputs;
+
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::process::ExitCode;
@@ -288,7 +290,8 @@ fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf]) {
     }
     let mut left_out = record.left_out.clone();
     let mounted = record.mounts.keys().filter_map(|target| target.split_once(RELATIVE_TARGET));
-    let provided: Vec<_> = mounted.map(|(_, path)| path.into()).chain(share.to_vec()).collect();
+    let mounted: Vec<PathBuf> = mounted.map(|(_, path)| path.into()).collect();
+    let provided = [&mounted, share].concat();
     left_out.paths.retain(|path| {
         let path = record.left_out.seen_from_directory(path.as_ref());
         !provided.iter().any(|provided| path.starts_with(provided))
@@ -298,6 +301,9 @@ fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf]) {
     }
     for input in inputs {
         print_message(printable(&format!("not recorded: {input}")));
+    }
+    for warning in self::inputs::warnings(record, &mounted, share) {
+        print_message(printable(&format!("warning: {warning}")));
     }
 }
 

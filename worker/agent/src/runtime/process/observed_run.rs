@@ -5,6 +5,7 @@
 
 mod code;
 mod copies;
+mod inputs;
 mod ledger;
 mod locating;
 mod originals;

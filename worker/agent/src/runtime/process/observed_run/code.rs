@@ -10,10 +10,10 @@ use muster_folders::{SettingsFormat, SourcesAtStart, source_root};
 use muster_model::observation::{MAX_LISTED, RunReport, Writer};
 use muster_outputs::in_place::{FILE_CLOCK_LAG_NS, Journal, Role, Version};
 use muster_privileges::untrusted;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::ledger::{self, Ledger};
-use super::{Run, Shared};
+use super::{Run, Shared, inputs};
 use crate::runtime::process::set_aside::some_names;
 
 const MAX_SOURCE_BYTES: u64 = 1_000_000;
@@ -124,6 +124,19 @@ impl Sources {
             self.at_start.files().filter(is_read).map(Path::to_owned).collect();
         if journal.is_complete && settings.len() <= MAX_LISTED {
             report.observation.settings_read = some_of(settings);
+        }
+
+        if is_final {
+            let is_input = |path: &Path| {
+                let is_code = path.strip_prefix(&self.root).is_ok_and(|it| self.at_start.has(it));
+                let is_own = path.canonicalize().is_ok_and(|real| journal.has_written(&real));
+                !is_code && !is_own && !journal.has_written(path)
+            };
+            // The job can damage its notes, which must not cost it the rest of its record.
+            match inputs::read(&run.opened, &run.places.folder, is_input) {
+                Ok(inputs) => report.observation.inputs = inputs,
+                Err(error) => warn!(%error, "cannot read which inputs a run has opened"),
+            }
         }
 
         report.observation.is_code_final = is_final && uncertain.len() <= MAX_LISTED;
