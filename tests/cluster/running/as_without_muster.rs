@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_tests::{Instance, Outcome, Role, TeamCluster, free_port, script_path, skip, until};
+use muster_tests::{Instance, Outcome, Role, TeamCluster, free_port, skip, until};
 
 use crate::findings::IMAGE;
 
@@ -71,7 +71,7 @@ fn a_failure_before_the_first_step_says_what_was_started() {
         ("--name one --gpus 0", "Muster started 1 process with"),
         ("--name two --nproc-per-node gpu", "Muster started 2 processes, one for each GPU,"),
     ] {
-        let messages = fail(options, "exit 3");
+        let messages = fail(options, "echo max_iters = 4; echo n_layer = 1; exit 3");
         assert!(messages.contains(started) && messages.contains("--no-torchrun-env"), "{messages}");
     }
     for (options, script) in [

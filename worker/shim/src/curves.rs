@@ -96,8 +96,10 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    pub(crate) fn has_curves(&self) -> bool {
-        !self.tracks.is_empty()
+    /// Whether a value has shown that a training has begun. Programs print their settings earlier.
+    pub(crate) fn has_seen_step(&self) -> bool {
+        let mut tracks = self.tracks.iter();
+        tracks.any(|(name, track)| track.has_steps() || muster_model::curves::is_named_loss(name))
     }
 
     /// Creates no file before the first point.

@@ -55,6 +55,11 @@ impl Track {
         }
     }
 
+    /// Whether the program gives its values with their steps.
+    pub(super) fn has_steps(&self) -> bool {
+        self.stepped.is_some()
+    }
+
     pub(super) fn is_line(&self) -> bool {
         self.count > 1
     }

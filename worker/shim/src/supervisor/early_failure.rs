@@ -9,7 +9,7 @@ impl Supervisor {
     /// Names the option for a program that cannot run as a rank of torchrun.
     pub(super) fn explain_early_failure(&mut self, status: &ExitStatus) {
         let has_stepped = self.training.observers.has_seen_step()
-            || self.output.curves.as_ref().is_some_and(Recorder::has_curves);
+            || self.output.curves.as_ref().is_some_and(Recorder::has_seen_step);
         let is_first_start = self.launch.spec.fence.generation == Generation(1);
         if matches!(status, ExitStatus::Code(_))
             && is_first_start
