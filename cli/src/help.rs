@@ -15,7 +15,7 @@ const UNGROUPED_TITLE: &str = "Other commands";
 const GROUPS: [(&str, &str); 9] = [
     ("Start work", "run search notebook pipeline experiment serve model data apply examples"),
     ("Inspect", "get describe logs curves diff explain wait top web tensorboard api-resources"),
-    ("Control", "suspend resume stop delete scale extend cancel checkpoints"),
+    ("Control", "suspend resume stop delete scale extend cancel checkpoints mark note"),
     ("Access running jobs", "exec cp ssh ssh-config stacks"),
     ("Connect to a cluster", "login logout whoami kubeconfig shell-env"),
     ("Share a cluster", "queue usage team user role account token"),

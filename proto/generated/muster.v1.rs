@@ -535,6 +535,30 @@ pub struct RunName {
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
 }
+/// A field that is unset stays as it is.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MarkRunRequest {
+    #[prost(message, optional, tag = "1")]
+    pub run: ::core::option::Option<RunName>,
+    /// Retention and the deletions of many runs leave a marked run alone.
+    #[prost(bool, optional, tag = "2")]
+    pub is_marked: ::core::option::Option<bool>,
+    /// An empty text removes the note.
+    #[prost(string, optional, tag = "3")]
+    pub note: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MarkRunReply {
+    /// The name that stays with the run, such as train@2.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_marked: bool,
+    #[prost(string, optional, tag = "3")]
+    pub note: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordCodeRequest {
     #[prost(string, tag = "1")]
@@ -873,6 +897,27 @@ pub mod folders_client {
                 .insert(GrpcMethod::new("muster.v1.Folders", "DescribeRun"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes the mark or the note of a run. Unimplemented before version 0.7.
+        pub async fn mark_run(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MarkRunRequest>,
+        ) -> std::result::Result<tonic::Response<super::MarkRunReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Folders/MarkRun",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Folders", "MarkRun"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -935,6 +980,11 @@ pub mod folders_server {
             tonic::Response<super::DescribeRunReply>,
             tonic::Status,
         >;
+        /// Changes the mark or the note of a run. Unimplemented before version 0.7.
+        async fn mark_run(
+            &self,
+            request: tonic::Request<super::MarkRunRequest>,
+        ) -> std::result::Result<tonic::Response<super::MarkRunReply>, tonic::Status>;
     }
     /// Called by clients that submit jobs.
     #[derive(Debug)]
@@ -1308,6 +1358,49 @@ pub mod folders_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeRunSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Folders/MarkRun" => {
+                    #[allow(non_camel_case_types)]
+                    struct MarkRunSvc<T: Folders>(pub Arc<T>);
+                    impl<T: Folders> tonic::server::UnaryService<super::MarkRunRequest>
+                    for MarkRunSvc<T> {
+                        type Response = super::MarkRunReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MarkRunRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Folders>::mark_run(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MarkRunSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -1872,7 +1965,7 @@ pub struct OutputsHeader {
     /// Whether the run has written none of them.
     #[prost(bool, tag = "10")]
     pub has_no_own_files: bool,
-    /// When the run has last written one of them, in nanoseconds since the Unix epoch. 0 if unknown.
+    /// When the run has written the largest, in nanoseconds since the Unix epoch. 0 if unknown.
     #[prost(int64, tag = "11")]
     pub written_ns: i64,
 }
@@ -2203,6 +2296,9 @@ pub struct Object {
     /// Only for jobs.
     #[prost(message, optional, tag = "3")]
     pub summary: ::core::option::Option<JobSummary>,
+    /// Only in lists of jobs: whether deletions of many runs have to leave it alone.
+    #[prost(bool, tag = "4")]
+    pub is_marked: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRequest {

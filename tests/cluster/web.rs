@@ -6,6 +6,7 @@ pub(super) mod pages;
 mod pipeline_editor;
 mod proxy;
 mod results;
+mod runs;
 mod services;
 mod sign_in;
 mod speed;

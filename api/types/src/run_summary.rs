@@ -65,6 +65,17 @@ pub struct RunSummary {
     /// The `metrics` that were printed with only one value. Many of them are settings.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub printed_constants: BTreeSet<String>,
+    #[serde(flatten)]
+    pub mark: RunMark,
+}
+
+/// What a user has said about a run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RunMark {
+    /// Whether retention and the deletions of many runs leave it alone.
+    pub is_marked: bool,
+    pub note: Option<String>,
 }
 
 impl RunSummary {

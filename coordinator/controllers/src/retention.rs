@@ -270,12 +270,13 @@ fn expiries(state: &State, policy: Retention) -> impl Iterator<Item = (Owned, Ti
     jobs.chain(objects)
 }
 
-/// A job is kept if its owner or its own time to live decides when it goes, or if it has a pinned
-/// checkpoint.
+/// A job is kept if its owner or its own time to live decides when it goes, if it is marked, or if
+/// it has a pinned checkpoint.
 fn is_exempt(state: &State, target: &Owned) -> bool {
     let Owned::Job(job) = *target else { return false };
     let tables = state.tables();
     !state.owners_of(target).is_empty()
+        || state.is_marked(job)
         || tables.timers.get(&TimerKey { job, kind: TimerKind::TimeToLive }).is_some()
         || tables.trainings.get(&job).is_some_and(|training| !training.pinned().is_empty())
 }

@@ -117,7 +117,10 @@ impl Description {
         // Programs report their values with the precision of an `f32`.
         let metrics = metrics.map(|(name, value)| format!("{name} = {}", value as f32));
 
+        let mark = &self.run.mark;
         let mut fields = vec![
+            ("Note", mark.note.iter().flat_map(|note| note.lines()).map(str::to_owned).collect()),
+            ("Marked", Vec::from_iter(mark.is_marked.then(|| "not deleted in bulk".to_owned()))),
             ("Repeats", self.run.repeats.iter().cloned().collect()),
             ("Settings", self.settings()),
             ("Result", metrics.collect()),

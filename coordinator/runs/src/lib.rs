@@ -7,6 +7,7 @@ pub mod access;
 pub mod comparison;
 mod description;
 mod list;
+pub mod marks;
 pub mod outputs;
 pub mod parameters;
 pub mod pipeline_values;

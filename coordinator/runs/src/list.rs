@@ -56,6 +56,7 @@ pub(crate) fn summary(state: &State, job: &Job) -> serde_json::Result<RunSummary
         command: without_secrets(typed_command(job, &manifest), asterisks),
         directory: options.submit_dir.unwrap_or_default().to_owned(),
         created_ms: job.created.0,
+        mark: crate::marks::of(state, job),
         ..RunSummary::default()
     };
     add_progress(&mut run, state, job);

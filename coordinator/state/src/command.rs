@@ -82,6 +82,8 @@ pub enum Body {
     TaintNode(TaintNode),
     /// Records the code of a job.
     RecordCode(Box<crate::RecordCode>),
+    /// A user marks a run, or gives it a note.
+    MarkRun(Box<crate::MarkRun>),
     /// Evicts a gang from a node that is being drained.
     EvictGang(EvictGang),
     /// An existing member announces its address and version.

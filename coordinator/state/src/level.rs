@@ -190,6 +190,8 @@ pub enum Feature {
     InputDigests,
     /// Marks for the files that private runs have overwritten in shared folders.
     SharedOutputs,
+    /// The marks and the notes of runs.
+    RunMarks,
     /// The number of threads that a job's processes keep.
     FixedThreads,
     /// Agents that merge what a job has written in the directories of a claim.
@@ -372,6 +374,7 @@ impl Feature {
             | Self::NameReuse => Level::V0_6,
             Self::EarlierClaimFiles
             | Self::SharedOutputs
+            | Self::RunMarks
             | Self::FindingsOfWeights
             | Self::ParsedSettings
             | Self::InputDigests => Level::V0_7,
@@ -436,6 +439,7 @@ impl fmt::Display for Feature {
             Self::ParsedSettings => "the settings that programs have parsed",
             Self::FindingsOfWeights => "the exclusion of trials whose weights are not finite",
             Self::SharedOutputs => "the outputs of private runs in shared folders",
+            Self::RunMarks => "marks and notes of runs",
             Self::FixedThreads => "a fixed number of threads",
             Self::FolderMerges => "merged copies of its folder",
             Self::GpuModels => "the selection of GPU models",

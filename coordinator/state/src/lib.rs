@@ -122,7 +122,7 @@ pub use registry_logins::RefusedLogins;
 pub use restore::RestorePoint;
 pub use routes::{AnnounceGateway, Scale, Scales};
 pub use run_paths::{EndedRun, SharedDirectory};
-pub use run_records::{GangInputs, ObservedRun, Provenance, RecordCode, SharedValue};
+pub use run_records::{GangInputs, MarkRun, ObservedRun, Provenance, RecordCode, SharedValue};
 pub use run_time::{RunTime, TimeExtension, TimeLeft};
 pub use services::{ReadyReplica, ServiceHealth, ServiceReplica};
 pub use shared_gpus::SharedGpus;

@@ -3,7 +3,7 @@
 use muster_model::downloads::DownloadPins;
 use muster_model::observation::Observation;
 use muster_model::run_record::{LeftOut, ParsedSettings};
-use muster_model::{GangSpec, Generation, JobId, Timestamp, Uid, UnreadableManifest};
+use muster_model::{GangSpec, Generation, JobId, JobKey, Timestamp, Uid, UnreadableManifest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +54,12 @@ pub struct Provenance {
     /// The key of a [`SharedValue`] with the paths that later runs have written in its folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) overwritten: Option<String>,
+    /// Whether retention and the deletions of many runs leave it alone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_marked: bool,
+    /// What a user has written about it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
 }
 
 impl Provenance {
@@ -110,7 +116,22 @@ pub struct RecordCode {
     pub links_out: Vec<String>,
 }
 
+/// See [`crate::Body::MarkRun`]. A field that is `None` stays as it is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MarkRun {
+    pub key: JobKey,
+    pub uid: Uid,
+    pub is_marked: Option<bool>,
+    /// An empty text removes the note.
+    pub note: Option<String>,
+}
+
 impl State {
+    /// Whether a user has marked a run, so that it is not deleted in bulk.
+    pub fn is_marked(&self, job: JobId) -> bool {
+        self.tables().provenances.get(&job).is_some_and(|record| record.is_marked)
+    }
+
     /// Returns the software of a job's measured rank, if its node has reported it.
     pub fn software(&self, job: JobId) -> Option<muster_model::run_record::Software> {
         self.known_value(job, self.tables().provenances.get(&job)?.software.as_ref())

@@ -8,7 +8,7 @@ use muster_apiserver::{
     Caller, Change, Deletion, Patch, Propagation, RestContext, Write, audit, write_error_status,
 };
 use muster_model::Uid;
-use muster_state::{Body, CordonNode, EvictGang};
+use muster_state::{Body, CordonNode, EvictGang, MarkRun};
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject};
@@ -26,8 +26,8 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
     // The uid ensures that the action applies to the object the user saw, not to a later one of the
     // same name.
     let uid = query.get("uid").ok_or_else(|| ApiStatus::bad_request("the uid is missing"))?;
-    if action == "checkpoint" {
-        return request_checkpoint(context, &subject, uid).await;
+    if matches!(action, "checkpoint" | "mark" | "unmark") {
+        return perform_on_job(context, &subject, uid, action).await;
     }
 
     let resource = subject.resource;
@@ -57,14 +57,25 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
         .map_err(|error| write_error_status(resource.info(), &subject.name, error))
 }
 
-async fn request_checkpoint(context: &RestContext, subject: &Subject, uid: &str) -> Result {
+async fn perform_on_job(
+    context: &RestContext,
+    subject: &Subject,
+    uid: &str,
+    action: &str,
+) -> Result {
     audit::object("jobs", subject.namespace.as_str(), &subject.name);
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
     let job = subject.job(&state)?;
     if job.uid.0 != uid {
         return Err(subject.missing());
     }
-    let request = context.driver.submit(None, Body::RequestCheckpoint(job.id)).await;
+    let body = if action == "checkpoint" {
+        Body::RequestCheckpoint(job.id)
+    } else {
+        let (key, uid) = (job.key.clone(), job.uid.clone());
+        Body::MarkRun(Box::new(MarkRun { key, uid, is_marked: Some(action == "mark"), note: None }))
+    };
+    let request = context.driver.submit(None, body).await;
     request.map(|_| json!({})).map_err(|error| driver_status(&error))
 }
 

@@ -3,6 +3,7 @@
 
 use muster_driver::Clock;
 use muster_model::annotations::EnvironmentChoice;
+use muster_model::run_record::Code;
 use muster_model::{GangPhase, Millis, ReplicaId, Severity, Timestamp};
 use muster_state::{Job, Owned};
 use serde::Serialize;
@@ -69,13 +70,15 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "programs": programs(job),
         "run": record.run.id(),
         "record": record.fields(),
+        "isMarked": record.run.mark.is_marked,
+        "hasCode": matches!(record.code, Code::Stored(_)),
         "tensorboard": tensorboards::of_job(view, subject),
         "training": training::summary(view.state, job),
         "curves": training::curves(view, job),
         "recordsCurves": records_curves(job),
         "comparable": training::comparable(view, job),
         "utilization": if may_list("Pod") { utilization(view, job) } else { None },
-        "seesOutputs": view.state.has_files_on_nodes(job)
+        "seesOutputs": super::outputs::may_exist(view.state, job)
             && muster_runs::access::require_access(view.caller, job).is_ok(),
         "seesLogs": sees_logs,
         "findings": sees_logs.then(|| progress::findings(view, job)),

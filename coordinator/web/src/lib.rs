@@ -6,6 +6,7 @@
 mod actions;
 mod artifact;
 mod browser;
+mod code;
 mod comparison;
 mod editor;
 mod experiment;

@@ -123,6 +123,9 @@ impl WebService {
             Call::Log => return log::open(context, &caller, &query).await,
             Call::Points => return points::open(context, &caller, &query).await,
             Call::Artifact => return artifact::open(context, &caller, &query).await,
+            Call::Download if query.flag("code") => {
+                return crate::code::open(context, self.folders.clone(), &caller, &query).await;
+            }
             Call::Download => return outputs::open(context, &caller, &query).await,
             Call::File => return files::open(self, &caller, &query).await,
             Call::Files => files::list(self, &caller, &query).await,

@@ -49,16 +49,19 @@ pub(super) struct Rows<R> {
 }
 
 impl<R> Rows<R> {
-    /// Returns the rows that a query requests, or the last page if the list has become shorter.
+    /// Renders the rows of [`page_of`].
     pub(super) fn page<T>(query: &Query, items: &[T], row: impl FnMut(&T) -> Option<R>) -> Self {
-        let last = items.len().saturating_sub(1) / PAGE_ROWS * PAGE_ROWS;
-        let from = query.get("from").and_then(|from| from.parse().ok()).unwrap_or(0).min(last);
-        Self {
-            total: items.len(),
-            from,
-            rows: items[from..].iter().take(PAGE_ROWS).filter_map(row).collect(),
-        }
+        let (from, page) = page_of(query, items);
+        Self { total: items.len(), from, rows: page.iter().filter_map(row).collect() }
     }
+}
+
+/// Returns the position and the items of the page that a query requests, or of the last page if
+/// the list has become shorter.
+pub(super) fn page_of<'i, T>(query: &Query, items: &'i [T]) -> (usize, &'i [T]) {
+    let last = items.len().saturating_sub(1) / PAGE_ROWS * PAGE_ROWS;
+    let from = query.get("from").and_then(|from| from.parse().ok()).unwrap_or(0).min(last);
+    (from, &items[from..items.len().min(from + PAGE_ROWS)])
 }
 
 impl<'v> View<'v> {

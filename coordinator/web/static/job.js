@@ -1,8 +1,9 @@
 // The page of a job: its health, and the rank that caused a failure.
 import { html } from './vendor/lit-html.js';
-import { againButton, jobButtons } from './actions.js';
+import { againButton, button, jobButtons } from './actions.js';
 import { jobSection, outlook, whyItWaits } from './cluster.js';
 import { redraw } from './connection.js';
+import { downloadButton } from './downloads.js';
 import {
   age,
   command,
@@ -107,13 +108,29 @@ const program = ({ image, environment, command: line }) =>
     'pairs',
   );
 
+function codeButton({ kind, namespace, name }, run) {
+  const download = {
+    call: 'download',
+    query: { kind, namespace, name, code: 'true' },
+    title: `the code of ${name}`,
+    fileName: () => `${run ?? name}-code.tar`,
+  };
+  return downloadButton(download, 'Download code');
+}
+
 /** The command, the settings, the result, the code and the data of the run. */
-function recordSection({ run, record, programs }) {
+function recordSection({ job, run, record, programs, hasCode, isMarked }) {
   const lines = (texts) => texts.map((text) => html`${text}<br />`);
   const fields = Object.fromEntries(record.map(([label, texts]) => [label, lines(texts)]));
+  const mayMark = run && job.verbs.includes('patch');
+  const buttons = [
+    hasCode ? codeButton(job, run) : null,
+    mayMark ? button(isMarked ? 'Unmark' : 'Mark', job) : null,
+  ];
   return section(run ? `Run ${run}` : 'Configuration', true, () => [
     programs.map(program),
     facts(fields, 'pairs'),
+    buttons.some(Boolean) ? html`<div class="actions">${buttons}</div>` : null,
   ]);
 }
 

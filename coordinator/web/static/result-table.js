@@ -39,6 +39,9 @@ import { listed, route, withOptions } from './route.js';
 const MAX_EXPANDED = 10;
 const MAX_COLUMNS = 40;
 
+/** @type {Column} */
+const PROJECT_COLUMN = { title: 'Project', sort: 'project', cell: (row) => row.project };
+
 const MENUS = {
   only: {
     label: 'Status',
@@ -50,6 +53,7 @@ const MENUS = {
       ended: 'Finished',
       succeeded: 'Succeeded',
       failed: 'Failed',
+      marked: 'Marked',
     },
   },
   age: {
@@ -243,11 +247,32 @@ function nameColumn(name, rows) {
 }
 
 /**
+ * Renders a table for each project. Each leaves out the columns in which it has no values.
+ * @param {Column[]} columns
+ * @param {Results} results
+ */
+function projectTables(columns, { rows, order }) {
+  const projects = Map.groupBy(rows, (row) => row.directory ?? '');
+  // A ranking compares the rows of all projects.
+  if (projects.size < 2 || route().options.sort) {
+    const project = projects.size < 2 ? [] : [PROJECT_COLUMN];
+    return html`<div class="results">${table([...columns, ...project], lines(rows), order)}</div>`;
+  }
+  return [...projects].map(([directory, own]) => {
+    const { project } = own[0];
+    const only = withOptions({ filter: `project="${project}"`, from: 0 });
+    const name = html`<a href=${only}>${project}</a> <small>${directory}</small>`;
+    return html`<h2>${directory ? name : 'Without a folder'}</h2>
+      <div class="results">${table(columns, lines(own), order)}</div>`;
+  });
+}
+
+/**
  * @param {Results} results
  * @param {Layout} layout
  */
 export function resultTable(results, layout) {
-  const { rows, order, problems, unread } = results;
+  const { rows, problems, unread } = results;
   const { name, before, after, choice, menus = ['only', 'age'] } = layout;
   const { filter, only, age } = route().options;
   const columns = [
@@ -272,7 +297,7 @@ export function resultTable(results, layout) {
           </p>`
         : null
     }
-    <div class="results">${table(columns, lines(rows), order)}</div>
+    ${projectTables(columns, results)}
     ${isFilteredOut ? html`<p class="empty">No matches. <a href=${clear}>Show all</a></p>` : null}
     ${pager(results)}`;
 }

@@ -40,6 +40,12 @@ const sorted = (column, sort) => ({ ...column, sort });
 
 const NAME = { title: 'Name', sort: 'name', cell: jobName };
 const STATE = sorted(STATE_COLUMN, 'state');
+/** @type {Column} */
+const NOTE = {
+  title: 'Note',
+  cell: ({ mark }) => [mark?.isMarked && '(marked)', mark?.note].filter(Boolean).join(' '),
+  look: 'long soft',
+};
 const ORIGIN_AND_TIMES = [
   sorted(DURATION_COLUMN, 'duration'),
   CREATED_COLUMN,
@@ -124,6 +130,7 @@ export function jobs({ table, overlay }) {
     sorted(GPUS_COLUMN, 'gpus'),
     sorted(RESTARTS_COLUMN, 'restarts'),
     ...ORIGIN_AND_TIMES,
+    NOTE,
   ];
   return [
     heading(listTitle('Jobs', table.jobCount)),

@@ -49,6 +49,14 @@ impl Client {
         call!(self, folders, describe_run, run)
     }
 
+    /// Changes the mark or the note of a run.
+    ///
+    /// # Errors
+    /// If the job does not exist, or a member of the coordinator is older than 0.7.
+    pub async fn mark_run(&self, request: api::MarkRunRequest) -> Result<api::MarkRunReply, Error> {
+        call!(self, folders, mark_run, request)
+    }
+
     /// Returns what differs between runs.
     ///
     /// # Errors

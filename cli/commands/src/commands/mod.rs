@@ -25,6 +25,7 @@ mod get;
 mod kubeconfig;
 mod login;
 mod logs;
+mod mark;
 mod members;
 mod model;
 mod nodes;
@@ -254,6 +255,12 @@ pub enum Command {
     Curves(curves::CurvesArgs),
     /// Compare two runs: options, code, data, packages and results.
     Diff(diff::Diff),
+    /// Mark a run, so that it is not deleted in bulk.
+    ///
+    /// Retention, `muster disk prune`, and `muster delete` with --all or a filter skip it.
+    Mark(mark::Mark),
+    /// Give a run a note, which its description and the lists of runs show.
+    Note(mark::Note),
     /// Show the Python stack traces of a job's ranks, outliers first.
     Stacks(NamedObject),
     /// Wait until a job or another object meets a condition.
@@ -356,6 +363,8 @@ pub fn run(global: &Global, command: Command, daemons: Daemons) -> Result<ExitCo
         Command::Stop(args) => client(suspend::run(global, &args, Verb::Stop)),
         Command::Scale(args) => client(scale::run(global, &args)),
         Command::Cancel(args) => client(cancel::run(global, &args)),
+        Command::Mark(args) => client(mark::mark(global, &args)),
+        Command::Note(args) => client(mark::note(global, &args)),
         Command::Extend(args) => client(extend::run(global, &args)),
         Command::Checkpoint(args) => client(checkpoints::save(global, &args)),
         Command::Checkpoints(command) => client(checkpoints::run(global, command)),

@@ -327,7 +327,7 @@ mod tests {
 
     fn evaluate(goal: &str, phase: &str, json: &str) -> Result<Verdict, Failure> {
         let summary = Some(api::JobSummary { phase: phase.into(), ..Default::default() });
-        let object = api::Object { summary, json: json.to_owned().into(), r#ref: None };
+        let object = api::Object { summary, json: json.to_owned().into(), ..Default::default() };
         Goal::parse(goal).unwrap().evaluate(&object)
     }
 

@@ -97,7 +97,7 @@ mod tests {
         };
         let metadata = json!({"name": name, "annotations": {"note": "two\nlines\n"}});
         let json = json!({"metadata": metadata, "status": {"phase": "Pending"}}).to_string();
-        api::Object { r#ref: Some(reference), json: json.into(), summary: None }
+        api::Object { r#ref: Some(reference), json: json.into(), ..Default::default() }
     }
 
     #[test]

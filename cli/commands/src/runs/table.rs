@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_client::{Client, api};
 use muster_launch::shell::shell_line;
-use muster_model::run_summary::RunSummary;
+use muster_model::run_summary::{RunMark, RunSummary};
 use muster_runs::parameters;
 use muster_runs::settings::{covers, is_same_name, setting_text, without_file_value};
 use serde_json::{Value, json};
@@ -27,6 +27,7 @@ const MAX_RECENT_RUNS: usize = 10;
 const FIRST_ROWS: u32 = 100;
 /// The maximum width of a command in a table.
 const MAX_COMMAND_WIDTH: usize = 60;
+const MAX_NOTE_WIDTH: usize = 40;
 const MAX_SETTING_WIDTH: usize = 24;
 /// How many metrics a row has, unless the table is wide.
 const MAX_METRICS: usize = 3;
@@ -74,16 +75,17 @@ pub(crate) async fn print(
             print_message("nothing found; `muster pipeline list` lists pipeline runs");
         }
         Format::Table | Format::Wide => {
-            let mut table = Table::new(&runs, format, sort);
-            table.has_metrics |= is_partial;
-            table.print(&runs);
+            // What a script gets stays one table, and so does a ranking.
+            let is_grouped = sort.is_none() && io::stdout().is_terminal();
+            let mut tables = Tables { format, sort, is_grouped, is_partial, last: None };
+            tables.print(&runs);
             if is_partial {
                 let key = |run: &Run| (run.record.created_ms, run.record.name.clone());
                 let shown: BTreeSet<_> = runs.iter().map(key).collect();
-                let with_settings = !table.settings.is_empty();
+                let with_settings = tables.needs_settings();
                 let mut older = fetch(client, global, Filter::default(), with_settings).await?.runs;
                 older.retain(|run| !shown.contains(&key(run)));
-                table.print(&older);
+                tables.print(&older);
             }
         }
         Format::Name => runs.iter().for_each(|run| line(format!("run/{}", run.record.name))),
@@ -117,6 +119,7 @@ pub(crate) async fn print_jobs_and_runs(
         print_list(jobs, options)?;
         line("");
     }
+    let runs = Vec::from_iter(&runs);
     Table::new(&runs, options.format, None).print(&runs);
     Ok(())
 }
@@ -199,15 +202,73 @@ fn key_of(setting: &str) -> &str {
 }
 
 /// Whether each run with this setting of a file has also parsed it, which gives a better column.
-fn is_covered(name: &str, runs: &[Run]) -> bool {
+fn is_covered(name: &str, runs: &[&Run]) -> bool {
     let all = runs.iter().map(|run| &run.record.settings);
     all.filter(|it| it.contains_key(name)).all(|it| it.keys().any(|parsed| covers(parsed, name)))
+}
+
+/// Prints runs as one table, or as one for each project, which is the folder of their submission.
+struct Tables<'a> {
+    format: Format,
+    sort: Option<&'a str>,
+    is_grouped: bool,
+    /// Whether older runs follow.
+    is_partial: bool,
+    /// The table that was printed last, with its project.
+    last: Option<(String, Table<'a>)>,
+}
+
+impl Tables<'_> {
+    fn needs_settings(&self) -> bool {
+        self.is_grouped || self.last.as_ref().is_some_and(|(_, table)| !table.settings.is_empty())
+    }
+
+    fn print(&mut self, runs: &[Run]) {
+        let projects = by_project(runs, self.is_grouped);
+        let has_headings = projects.len() > 1 || self.last.is_some();
+        for (project, runs) in projects {
+            if let Some((_, table)) = self.last.as_mut().filter(|(last, _)| last == project) {
+                table.print(&runs);
+                continue;
+            }
+            if self.last.is_some() {
+                line("");
+            }
+            if has_headings {
+                line(if project.is_empty() {
+                    "Without a folder".into()
+                } else {
+                    printable(project)
+                });
+            }
+            let mut table = Table::new(&runs, self.format, self.sort);
+            table.has_metrics |= self.is_partial;
+            table.print(&runs);
+            self.last = Some((project.to_owned(), table));
+        }
+    }
+}
+
+/// Returns the runs of each project, in the order of the projects' first runs.
+fn by_project(runs: &[Run], is_grouped: bool) -> Vec<(&str, Vec<&Run>)> {
+    let mut projects: Vec<(&str, Vec<&Run>)> = Vec::new();
+    let mut positions = BTreeMap::new();
+    for run in runs {
+        let project = if is_grouped { run.record.directory.as_str() } else { "" };
+        let position = *positions.entry(project).or_insert_with(|| {
+            projects.push((project, Vec::new()));
+            projects.len() - 1
+        });
+        projects[position].1.push(run);
+    }
+    projects
 }
 
 /// The columns that the first runs have decided.
 struct Table<'a> {
     is_wide: bool,
     has_metrics: bool,
+    has_notes: bool,
     settings: Vec<String>,
     /// The name that the runs are sorted by. It is always shown.
     sorted: &'a str,
@@ -216,7 +277,7 @@ struct Table<'a> {
 
 impl<'a> Table<'a> {
     /// Prefers the settings with the most distinct values.
-    fn new(runs: &[Run], format: Format, sort: Option<&'a str>) -> Self {
+    fn new(runs: &[&Run], format: Format, sort: Option<&'a str>) -> Self {
         let is_wide = format == Format::Wide;
         let sorted = sort.unwrap_or_default().trim_start_matches('-');
         let mut values: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
@@ -234,13 +295,18 @@ impl<'a> Table<'a> {
         Self {
             is_wide,
             has_metrics: runs.iter().any(|run| !run.record.metrics.is_empty()),
+            // `muster model add` sets marks, which must not change the table of a script.
+            has_notes: runs
+                .iter()
+                .map(|run| &run.record.mark)
+                .any(|mark| mark.note.is_some() || mark.is_marked && io::stdout().is_terminal()),
             settings: settings.into_iter().map(str::to_owned).collect(),
             sorted,
             widths: Vec::new(),
         }
     }
 
-    fn print(&mut self, runs: &[Run]) {
+    fn print(&mut self, runs: &[&Run]) {
         // The header is a row, because the names of settings keep their case.
         let mut rows = Vec::new();
         if self.widths.is_empty() {
@@ -262,6 +328,7 @@ impl<'a> Table<'a> {
             header.push(if is_unique && !self.is_wide { key_of(name) } else { name });
         }
         header.extend(self.has_metrics.then_some("METRICS"));
+        header.extend(self.has_notes.then_some("NOTE"));
         header.into_iter().map(printable).collect()
     }
 
@@ -289,6 +356,12 @@ impl<'a> Table<'a> {
         }
         if self.has_metrics {
             row.push(self.metrics(record));
+        }
+        if self.has_notes {
+            let RunMark { is_marked, note } = &record.mark;
+            let words = is_marked.then_some("(marked)").into_iter();
+            let words = words.chain(note.iter().flat_map(|note| note.split_whitespace()));
+            row.push(self.shortened(printable(&Vec::from_iter(words).join(" ")), MAX_NOTE_WIDTH));
         }
         row
     }

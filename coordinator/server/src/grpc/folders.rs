@@ -100,6 +100,16 @@ impl Folders for FoldersApi {
         reply.await.map(Response::new)
     }
 
+    async fn mark_run(
+        &self,
+        request: Request<wire::MarkRunRequest>,
+    ) -> Result<Response<wire::MarkRunReply>, Status> {
+        let caller = caller(&request)?;
+        super::run_marks::change(&self.context, &caller, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
     async fn find_file(
         &self,
         request: Request<wire::FindFileRequest>,

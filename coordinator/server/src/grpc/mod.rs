@@ -25,6 +25,7 @@ mod pipelines;
 mod pod_list;
 mod programs;
 mod retention;
+mod run_marks;
 mod run_records;
 mod selection;
 mod stacks;

@@ -20,7 +20,7 @@ use muster_model::{AccessRole, ErrorCode, Namespace, Reason, RequestId, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::change_model_request::Change;
 use muster_proto::v1::models_server::Models;
-use muster_state::{Body, DeleteObject, PutObject, State};
+use muster_state::{Body, DeleteObject, Feature, MarkRun, PutObject, State};
 use tokio::sync::Mutex;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -255,7 +255,22 @@ impl Call<'_> {
         if reply.numbers.is_empty() {
             reply.numbers.extend(self.added_before(&*self.state().await?));
         }
+        if let Err(error) = self.mark_source(&state, &version.origin).await {
+            reply.warnings.push(format!("its run is not marked, and may be pruned: {error}"));
+        }
         Ok(reply)
+    }
+
+    /// Keeps the run that has made a version from being deleted in bulk, so that it can be repeated.
+    async fn mark_source(&self, state: &State, origin: &VersionOrigin) -> Result<(), DriverError> {
+        let id = origin.job.as_ref().and_then(|job| state.job_by_uid(&Uid(job.uid.clone())));
+        let job = id.and_then(|id| state.job(id)).filter(|job| state.can_keep_run(job));
+        let Some(job) = job.filter(|_| state.meta().level.supports(Feature::RunMarks)) else {
+            return Ok(());
+        };
+        let (key, uid) = (job.key.clone(), job.uid.clone());
+        let mark = MarkRun { key, uid, is_marked: Some(true), note: None };
+        self.api.context.driver.submit(None, Body::MarkRun(Box::new(mark))).await.map(drop)
     }
 
     async fn import(

@@ -131,7 +131,7 @@ pub(super) fn to_wire(object: &Value) -> wire::Object {
         name: object.name().to_owned(),
         uid: object.uid().to_owned(),
     };
-    wire::Object { r#ref: Some(reference), json: object.to_string().into(), summary: None }
+    wire::Object { r#ref: Some(reference), json: object.to_string().into(), ..Default::default() }
 }
 
 pub(super) fn encode_findings(findings: impl IntoIterator<Item = JobFinding>) -> Vec<Vec<u8>> {
@@ -180,6 +180,7 @@ impl ApiContext {
             r#ref: Some(job_ref(&job.key, &job.uid)),
             json: object.to_string().into(),
             summary: Some(summary),
+            ..Default::default()
         })
     }
 
@@ -188,6 +189,7 @@ impl ApiContext {
             r#ref: Some(node_ref(id, state.node(id)?)),
             json: node_object(state, id)?.to_string().into(),
             summary: None,
+            ..Default::default()
         })
     }
 
@@ -339,6 +341,7 @@ impl ApiContext {
                 (false, true) => self.job(&state.clone(), id),
                 (false, false) => self.job(state, id),
             }?;
+            job.is_marked = state.is_marked(id);
             if request.as_runs
                 && let Some(summary) = &mut job.summary
             {

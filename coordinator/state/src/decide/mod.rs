@@ -106,6 +106,7 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
             draft.record_code(command);
             Ok(Accepted::Done)
         }
+        Body::MarkRun(command) => draft.mark_run(command).map(|()| Accepted::Done),
         Body::TaintNode(taint) => taint_node::decide(draft, taint),
         Body::EvictGang(evict) => evict_gang::decide(draft, evict),
         Body::AnnounceMember(announce) => announce_member::decide(draft, announce),

@@ -26,6 +26,8 @@ pub(super) fn expire(draft: &mut Draft<'_>, expire: &Expire) -> Accepted {
     let base = draft.base;
     for target in &expire.targets {
         let version = match target {
+            // A mark is no change of the job, and may be newer than the selection.
+            Owned::Job(id) if base.is_marked(*id) => continue,
             Owned::Job(id) => base.job_version(*id),
             Owned::Object(key) => base.tables().objects.version(key).unwrap_or_default(),
         };

@@ -3,14 +3,15 @@
 use muster_model::package_pins::PackagePins;
 use muster_model::run_record::Software;
 use muster_model::{
-    COMMIT_VARIABLE, DIRTY_VARIABLE, GangSpec, JobId, PodSpec, ReplicaId, UnreadableManifest,
+    COMMIT_VARIABLE, DIRTY_VARIABLE, GangSpec, JobId, PodSpec, Reason, ReplicaId,
+    UnreadableManifest,
 };
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Draft;
 use crate::level::Feature;
-use crate::run_records::{RecordCode, ReplacedInputs, SharedValue};
+use crate::run_records::{MarkRun, RecordCode, ReplacedInputs, SharedValue};
 
 /// Larger values are not recorded. This is enough for 2,000 packages.
 const MAX_VALUE_BYTES: usize = 64 << 10;
@@ -51,6 +52,22 @@ impl Draft<'_> {
         record.code = Some(command.code.clone());
         record.commit.clone_from(&command.commit);
         self.provenances.set(job, Some(record));
+    }
+
+    pub(crate) fn mark_run(&mut self, command: &MarkRun) -> Result<(), Reason> {
+        self.require(Feature::RunMarks)?;
+        let job = self.base.job_by_uid(&command.uid);
+        // A mark cannot take back a deletion that has begun.
+        let job =
+            job.filter(|id| self.base.tables().jobs.get(id).is_none_or(|it| it.deleting.is_none()));
+        let job = job.ok_or_else(|| Reason::JobNotFound { job: command.key.clone() })?;
+        let mut record = self.provenances.get(job).cloned().unwrap_or_default();
+        record.is_marked = command.is_marked.unwrap_or(record.is_marked);
+        if let Some(note) = &command.note {
+            record.note = Some(note.clone()).filter(|note| !note.is_empty());
+        }
+        self.provenances.set(job, Some(record));
+        Ok(())
     }
 
     pub(crate) fn record_software(&mut self, id: ReplicaId, software: &Software) {

@@ -2,7 +2,7 @@
 
 use muster_model::run_record::LeftOut;
 use muster_model::{ExitStatus, JobId, Rank, ReplicaId};
-use muster_state::{Apply, Body, Owned, RecordCode, UpdateJob};
+use muster_state::{Apply, Body, Expire, MarkRun, Owned, RecordCode, UpdateJob};
 
 use crate::archive::finish;
 use crate::world::{Shape, World};
@@ -32,6 +32,24 @@ fn runs_share_a_value_until_the_last_of_them_is_deleted() {
     }
     let tables = world.state.tables();
     assert!(tables.shared_values.is_empty() && tables.provenances.is_empty());
+}
+
+#[test]
+fn a_mark_keeps_an_archived_run_that_retention_has_already_selected() {
+    let mut world = World::with_scheduler(&[4], "0.7.0");
+    let job = finish(&mut world, "best", &Shape::ddp(0));
+    let stored = world.state.job(job).unwrap().clone();
+    world.command(Body::ArchiveJobs(vec![job]));
+    let unchanged_since = world.state.applied();
+
+    for is_marked in [true, false] {
+        let (key, uid) = (stored.key.clone(), stored.uid.clone());
+        let mark = MarkRun { key, uid, is_marked: Some(is_marked), note: Some("paper".into()) };
+        world.command(Body::MarkRun(Box::new(mark)));
+        world.command(Body::Expire(Expire { targets: vec![Owned::Job(job)], unchanged_since }));
+        assert_eq!(world.state.job(job).is_some(), is_marked);
+    }
+    assert!(world.state.tables().provenances.is_empty());
 }
 
 fn resume_with_image(world: &mut World, job: JobId, image: String) {

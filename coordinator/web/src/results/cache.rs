@@ -72,6 +72,7 @@ impl<'v> RecordReader<'v> {
         let state = self.view.state;
         let archived = state.tables().archive.version(&id);
         let version = archived.or_else(|| live_version(state, id));
+        let version = version.max(state.tables().provenances.version(&id));
         if let Some(cached) = self.records.jobs.get(&id).filter(|it| it.version == version) {
             return Some(Arc::clone(&cached.record));
         }
@@ -129,6 +130,8 @@ fn job_record(state: &State, id: JobId) -> Option<Record> {
         kind: job.key.kind.0.clone(),
         namespace: job.key.namespace.to_string(),
         name: job.key.name.to_string(),
+        directory: job.submit_dir.clone().unwrap_or_default(),
+        mark: muster_runs::marks::of(state, job),
         user: job.owner.as_ref().map(|_| job.user().0).unwrap_or_default(),
         phase: status.phase.as_str().to_owned(),
         created: Some(job.created),

@@ -21,6 +21,8 @@ pub(crate) enum Column<'n> {
     User,
     State,
     Pipeline,
+    /// The name of the folder from which a job was submitted.
+    Project,
     Created,
     Duration,
     Gpus,
@@ -31,7 +33,7 @@ pub(crate) enum Column<'n> {
     Parameter(&'n str),
 }
 
-const FIXED: [(&str, Column<'static>); 12] = [
+const FIXED: [(&str, Column<'static>); 13] = [
     ("name", Column::Name),
     ("number", Column::Number),
     ("kind", Column::Kind),
@@ -39,6 +41,7 @@ const FIXED: [(&str, Column<'static>); 12] = [
     ("user", Column::User),
     ("state", Column::State),
     ("pipeline", Column::Pipeline),
+    ("project", Column::Project),
     ("created", Column::Created),
     ("duration", Column::Duration),
     ("gpus", Column::Gpus),

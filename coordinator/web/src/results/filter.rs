@@ -160,6 +160,7 @@ impl<'q> Filter<'q> {
             "running" => is(&["Running", "Starting", "Restarting"]),
             "waiting" => is(&["Queued", "Pending", "Created", "Waiting"]),
             "suspended" | "succeeded" | "failed" => is(&[self.only]),
+            "marked" => record.mark.is_marked,
             "ended" => record.ended.is_some(),
             _ => true,
         }
@@ -171,7 +172,8 @@ impl<'q> Filter<'q> {
         }
         let Record { name, title, namespace, kind, phase, user, pipeline, .. } = record;
         let text = format!("{name}\n{title}\n{namespace}\n{kind}\n{phase}\n{user}\n{pipeline}");
-        let text = text.to_lowercase();
+        let note = record.mark.note.as_deref().unwrap_or_default();
+        let text = format!("{text}\n{}\n{note}", record.project()).to_lowercase();
         self.words.iter().all(|word| text.contains(word))
     }
 }

@@ -87,7 +87,14 @@ pub(crate) fn jobs(view: View<'_>) -> Value {
         default_columns: DEFAULT_JOB_COLUMNS,
         filters_children: true,
     };
-    let mut table = table.render(|record| row(view, record));
+    let mut table = table.render(|record| {
+        let mut row = row(view, record)?;
+        let fields = row.as_object_mut()?;
+        fields.insert("project".into(), record.project().into());
+        fields.insert("directory".into(), record.directory.as_str().into());
+        fields.insert("mark".into(), json!(record.mark));
+        Some(row)
+    });
     table["unread"] = reader.unread().into();
     table
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_model::run_record::ParsedSettings;
+use muster_model::run_summary::RunMark;
 use muster_model::{Timestamp, Uid};
 use muster_runs::settings::{parsed_option, setting_text, without_file_value};
 use muster_state::Owned;
@@ -26,6 +27,9 @@ pub(crate) struct Record {
     pub(crate) name: String,
     pub(crate) title: String,
     pub(crate) pipeline: String,
+    /// The folder from which a job was submitted.
+    pub(crate) directory: String,
+    pub(crate) mark: RunMark,
     pub(crate) user: String,
     pub(crate) phase: String,
     pub(crate) number: Option<usize>,
@@ -137,6 +141,11 @@ fn find<'v, V>(sorted: &'v [(String, V)], name: &str) -> Option<&'v V> {
 }
 
 impl Record {
+    /// Returns the name of its project, which is that of its folder. It is empty without one.
+    pub(super) fn project(&self) -> &str {
+        self.directory.rsplit('/').find(|name| !name.is_empty()).unwrap_or(&self.directory)
+    }
+
     /// Returns `None` for an empty cell, and for a metric that is not finite.
     pub(super) fn sort_key(&self, column: Column<'_>, now: Timestamp) -> Option<SortKey<'_>> {
         let number = match column {
@@ -146,6 +155,7 @@ impl Record {
             Column::User => return text_key(&self.user),
             Column::State => return text_key(&self.phase),
             Column::Pipeline => return text_key(&self.pipeline),
+            Column::Project => return text_key(self.project()),
             Column::Parameter(name) => {
                 let text = find(&self.values.parameters, name)?;
                 return Some(SortKey::parse(without_file_value(text)));
@@ -171,6 +181,7 @@ impl Record {
             Column::Restarts => self.restarts.is_some(),
             Column::Kind => !self.kind.is_empty(),
             Column::Pipeline => !self.pipeline.is_empty(),
+            Column::Project => !self.directory.is_empty(),
             _ => true,
         }
     }

@@ -1,7 +1,7 @@
 //! Filters and sorts all rows of a table, and renders the page of them that the query asks for.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_apimachinery::Query;
@@ -12,7 +12,7 @@ use super::column::Column;
 use super::filter::Filter;
 use super::names::Names;
 use super::record::Record;
-use crate::view::{PAGE_ROWS, Rows};
+use crate::view::{PAGE_ROWS, Rows, page_of};
 
 /// Limit for the parameters and metrics that a user can show at once.
 const MAX_COLUMNS: usize = 40;
@@ -107,7 +107,7 @@ impl<'t> Table<'t> {
         let chosen_columns: Vec<String> = self.query.list("columns").map(unescape).collect();
         let mut columns = match self.query.get("columns") {
             Some(_) => chosen_columns.iter().filter_map(|text| Column::parse(text)).collect(),
-            None => names.defaults(self.default_columns),
+            None => self.defaults_of_projects(&selected, &expanded),
         };
         columns.retain(|column| column.name().is_some());
         columns.truncate(MAX_COLUMNS);
@@ -147,6 +147,35 @@ impl<'t> Table<'t> {
         table["offeredTotal"] = offered_total.into();
         table["problems"] = filter.problems.into();
         table
+    }
+
+    /// Returns the columns that say most about each project that the page shows.
+    fn defaults_of_projects(
+        &self,
+        selected: &[Selected<'t>],
+        expanded: &BTreeSet<&str>,
+    ) -> Vec<Column<'t>> {
+        let mut projects: BTreeMap<&str, Names<'t>> = BTreeMap::new();
+        for Selected { record, children } in selected {
+            let names = projects.entry(&record.directory).or_default();
+            names.add(record);
+            if expanded.contains(record.id.as_str()) {
+                for child in children {
+                    names.add(child);
+                }
+            }
+        }
+
+        let (_, page) = page_of(self.query, selected);
+        let mut columns = Vec::new();
+        for names in page.iter().filter_map(|it| projects.remove(it.record.directory.as_str())) {
+            for column in names.defaults(self.default_columns) {
+                if !columns.contains(&column) {
+                    columns.push(column);
+                }
+            }
+        }
+        columns
     }
 
     fn records(&self) -> impl Iterator<Item = &'t Arc<Record>> {

@@ -22,6 +22,12 @@ use crate::target::{Selection, is_job};
 /// How many deletions are requested at once. The coordinator commits them together.
 const MAX_IN_FLIGHT: usize = 64;
 
+/// An object that the filters match.
+struct Selected {
+    object: api::Ref,
+    is_marked: bool,
+}
+
 pub(super) async fn run(
     global: &Global,
     args: &Delete,
@@ -32,8 +38,11 @@ pub(super) async fn run(
     let mut selected = Spinner::show_during("selecting", select(&client, &requests)).await?;
     let mut kept_runs = 0;
     if !args.earlier_runs {
-        kept_runs = selected.extract_if(.., |object| is_earlier_run(object)).count();
+        kept_runs = selected.extract_if(.., |it| is_earlier_run(&it.object)).count();
     }
+    let marked = selected.extract_if(.., |it| it.is_marked);
+    let marked: Vec<String> = marked.map(|it| it.object.name).collect();
+    let selected: Vec<api::Ref> = selected.into_iter().map(|it| it.object).collect();
 
     if selected.is_empty() {
         print_message("nothing found");
@@ -45,6 +54,10 @@ pub(super) async fn run(
             "kept {} that the selection also matches; --earlier-runs deletes those",
             counted(kept_runs, "earlier run")
         ));
+    }
+    if let Some(first) = marked.first() {
+        let count = counted(marked.len(), "marked run");
+        print_message(format!("kept {count}, such as {first}; delete those by name"));
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -94,7 +107,7 @@ async fn delete_all(
         let in_any_phase = |request| api::ListRequest { phase: String::new(), ..request };
         let requests: Vec<_> = requests.into_iter().map(in_any_phase).collect();
         let deleted: BTreeSet<&str> = selected.iter().map(|object| object.uid.as_str()).collect();
-        for object in select(client, &requests).await? {
+        for Selected { object, .. } in select(client, &requests).await? {
             if deleted.contains(object.uid.as_str()) {
                 wait_until_gone(client, &object).await?;
             }
@@ -156,7 +169,7 @@ fn list_requests(global: &Global, args: &Delete) -> Result<Vec<api::ListRequest>
     selections.into_iter().map(request).collect()
 }
 
-async fn select(client: &Client, requests: &[api::ListRequest]) -> Result<Vec<api::Ref>, Failure> {
+async fn select(client: &Client, requests: &[api::ListRequest]) -> Result<Vec<Selected>, Failure> {
     let mut selected = Vec::new();
     for request in requests {
         let reply = client.list(request.clone()).await?;
@@ -166,8 +179,10 @@ async fn select(client: &Client, requests: &[api::ListRequest]) -> Result<Vec<ap
             return Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message));
         }
         // Built-in objects cannot be deleted.
-        let references = reply.items.into_iter().filter_map(|item| item.r#ref);
-        selected.extend(references.filter(|object| !object.uid.starts_with("shipped-")));
+        let items = reply.items.into_iter();
+        let items =
+            items.filter_map(|it| Some(Selected { object: it.r#ref?, is_marked: it.is_marked }));
+        selected.extend(items.filter(|it| !it.object.uid.starts_with("shipped-")));
     }
     Ok(selected)
 }
