@@ -326,6 +326,13 @@ pub struct Entry {
     pub custody: Custody,
 }
 
+impl Entry {
+    /// Whether the deletion of the run, or the loss of its node, may take the last copy along.
+    pub fn may_be_only_copy(&self) -> bool {
+        self.custody == Custody::OnlyCopy || self.custody == Custody::Unknown && self.output.is_kept
+    }
+}
+
 /// Like [`summarize`], with the limit for each kind of custody.
 pub fn summarize_entries(entries: Vec<Entry>, limit: usize) -> Vec<Entry> {
     let mut groups: BTreeMap<Custody, Vec<Output>> = BTreeMap::new();

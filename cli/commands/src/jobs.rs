@@ -11,3 +11,4 @@ pub(crate) mod reopen;
 pub(crate) mod suspension;
 pub(crate) mod time_limit;
 pub(crate) mod training;
+pub(crate) mod written;

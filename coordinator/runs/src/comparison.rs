@@ -171,12 +171,6 @@ pub fn compare_with_folder(
     }
     let mut run =
         Facts { values: Vec::new(), notes: Vec::new(), ..job::facts(state, caller, &subject)? };
-    // The folder also has what the run has written.
-    let outputs = state.observation(subject.job(state)?.id).and_then(|it| it.outputs);
-    for output in outputs.iter().flatten().filter(|it| it.files.is_none() && it.writer.is_own()) {
-        let path = std::path::Path::new(&run.left_out.directory).join(&output.path);
-        run.left_out.paths.push(path.display().to_string());
-    }
 
     // The folder has only files, so those are compared.
     if let Some(source) = &mut run.settings {

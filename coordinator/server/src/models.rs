@@ -2,6 +2,7 @@
 
 mod copies;
 mod import;
+mod metrics;
 mod missing;
 mod modules;
 mod receive;

@@ -7,8 +7,11 @@ use muster_apimachinery::Query;
 use muster_apiserver::response::{HttpResponse, driver_status};
 use muster_apiserver::{Caller, RestContext};
 use muster_folders::outputs::{self, JobNodes, Listing, Rivals, Row};
+use muster_model::JobId;
 use muster_model::observation::OtherRuns;
 use muster_runs::access::require_access;
+use muster_runs::outputs::Entry;
+use muster_state::{Job, State};
 use serde_json::json;
 use tokio::sync::Semaphore;
 
@@ -22,14 +25,23 @@ const WARNING_HEADER: &str = "muster-warning";
 /// Limits the listings that are in memory at the same time.
 pub(super) static LISTINGS: Semaphore = Semaphore::const_new(2);
 
-async fn find_nodes(context: &RestContext, caller: &Caller, query: &Query) -> Result<JobNodes> {
+/// Returns the job that a query names, if the caller may read its files.
+async fn find_job(context: &RestContext, caller: &Caller, query: &Query) -> Result<(State, JobId)> {
     let subject = Subject::from_query(query)?;
     subject.require(caller, "get")?;
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
     let job = subject.job(&state)?;
     require_access(caller, job)?;
+    Ok((State::clone(&state), job.id))
+}
 
-    if !state.has_files_on_nodes(job) {
+/// Whether the nodes of a job may list outputs.
+pub(super) fn may_exist(state: &State, job: &Job) -> bool {
+    state.has_files_on_nodes(job) || state.ended_run(job.id).is_some()
+}
+
+fn find_nodes(context: &RestContext, state: &State, job: JobId) -> Result<JobNodes> {
+    if !state.job(job).is_some_and(|job| may_exist(state, job)) {
         return Ok(JobNodes {
             nodes: Vec::new(),
             has_copies: false,
@@ -37,12 +49,21 @@ async fn find_nodes(context: &RestContext, caller: &Caller, query: &Query) -> Re
             max_entries: 0,
         });
     }
-    let nodes = context.calls.nodes_with_outputs(&state, job.id, None, OtherRuns::Refused);
+    let nodes = context.calls.nodes_with_outputs(state, job, None, OtherRuns::Refused);
     nodes.map_err(|error| not_found(format!("The outputs cannot be listed: {error}.")))
 }
 
 pub(super) async fn list(context: &RestContext, caller: &Caller, query: &Query) -> Result {
-    let nodes = find_nodes(context, caller, query).await?;
+    let (state, job) = find_job(context, caller, query).await?;
+    let mut nodes = find_nodes(context, &state, job)?;
+    // A deletion leaves the user's folders alone, and takes along only the copies of their files.
+    let mut only_copies = Vec::new();
+    if query.flag("deletion") {
+        only_copies = muster_runs::outputs::current(&state, &context.calls, job).await;
+        only_copies.retain(Entry::may_be_only_copy);
+    } else {
+        nodes = nodes.with_files_in_place();
+    }
     let _permit = LISTINGS.acquire().await;
     let listing = nodes.list().await;
 
@@ -64,6 +85,7 @@ pub(super) async fn list(context: &RestContext, caller: &Caller, query: &Query) 
         "rows": rows,
         "count": count,
         "summary": listing.summary(),
+        "onlyCopies": Vec::from_iter(only_copies.iter().map(|entry| &entry.output.path)),
         "missing": missing,
         "warnings": listing.warnings(),
     }))
@@ -75,7 +97,8 @@ pub(super) async fn open(
     caller: &Caller,
     query: &Query,
 ) -> Result<HttpResponse> {
-    let nodes = find_nodes(context, caller, query).await?;
+    let (state, job) = find_job(context, caller, query).await?;
+    let nodes = find_nodes(context, &state, job)?.with_files_in_place();
     let failure = |error: outputs::Error| not_found(error.to_string());
     let path = query.get("path").map(Path::new);
     let _permit = LISTINGS.acquire().await;

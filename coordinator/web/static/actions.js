@@ -59,13 +59,15 @@ export const deleteButton = (object, loss, findLoss) =>
 async function lostOutputs({ kind, namespace, name }) {
   const unknown = 'Any output files on its nodes are deleted too.';
   try {
-    const { count, summary, missing, warnings } = await (
-      await call('outputs', { kind, namespace, name })
+    const { count, summary, onlyCopies, missing, warnings } = await (
+      await call('outputs', { kind, namespace, name, deletion: true })
     ).json();
+    const names = onlyCopies.slice(0, 5).join(', ') + (onlyCopies.length > 5 ? ' and more' : '');
+    const copies = names && `The only copies of ${names} are deleted too. `;
     const isPartial = missing || warnings.length;
-    if (!count) return isPartial ? unknown : '';
+    if (!count) return copies + (isPartial ? unknown : '');
     const more = isPartial ? ', and any on unreachable nodes' : '';
-    return `Its output files are deleted too: ${summary}${more}.`;
+    return `${copies}Its output files are deleted too: ${summary}${more}.`;
   } catch {
     return unknown;
   }

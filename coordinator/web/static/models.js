@@ -127,7 +127,7 @@ function versionDetails(namespace, name, version, isModel) {
   };
   const serviceCard = (one) => ({ kind: 'Service', name: one.name, to: pageOf(one) });
   // A job may have written its files at any step.
-  const label = origin.checkpoint || origin.run ? '' : " (job's last)";
+  const label = origin.checkpoint || origin.run ? '' : ' (reported)';
   const metrics = Object.entries(origin.metrics ?? {}).map(([metric, { value, step }]) => [
     `${metric}${label}`,
     [figure(value), step === undefined ? null : html` <small>at step ${step}</small>`],

@@ -78,7 +78,7 @@ export function outputSection({ job, generation, seesOutputs }) {
     listing.missing && html`<p class="notice">Incomplete: ${sentence(listing.missing)}</p>`,
     listing.warnings.map((warning) => html`<p class="notice">${sentence(warning)}</p>`),
     html`<div class="head">
-      <p class="lead">${count(listing.count, 'file')}, stored only on the job's nodes.</p>
+      <p class="lead">${count(listing.count, 'file')} on the job's nodes.</p>
       <div class="actions">${mayChange ? refresh : null}${listing.count ? button(job) : null}</div>
     </div>`,
     table(columns, listing.rows),

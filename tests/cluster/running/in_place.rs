@@ -1,5 +1,7 @@
 //! What a run in the user's folder has read and written.
 
+mod one_list;
+
 use std::fs;
 
 use muster_tests::{Job, Outcome, Role, has_programs, until};

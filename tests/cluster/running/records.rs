@@ -284,14 +284,14 @@ fn a_comparison_hides_the_secrets_of_a_script_and_shows_that_they_differ() {
 #[test]
 fn a_key_is_in_no_view_and_its_files_keep_their_other_lines() {
     const KEY: &str = "0123456789abcdef0123456789abcdef01234567";
-    let project = Project::new("fit.sh", &format!(": wandb login {KEY}\ncat config.yaml"));
+    let project = Project::new("fit.sh", &format!(": wandb login {KEY}\ntee net <config.yaml"));
     for rate in ["0.1", "0.2"] {
         project.write("config.yaml", &format!("lr: {rate}\nwandb:\n  api_key: {KEY}\n"));
         let run = muster(&project, &format!("run {FIT} --wandb_api_key {KEY}")).ok();
         assert_has(&run.stderr, &["--wandb_api_key", "config.yaml, fit.sh"]);
         assert!(!run.stderr.contains(KEY), "{run:#?}");
     }
-    muster(&project, "model add net job://fit/config.yaml").ok();
+    muster(&project, "model add net job://fit/net").ok();
     // A sent folder has to keep its keys.
     project.write("config.yaml", &format!("lr: 0.3\nwandb:\n  api_key: {KEY}\n"));
     muster(&project, &format!("run --workspace private {FIT} --wandb_api_key {KEY}")).ok();

@@ -79,7 +79,7 @@ pub struct Listing {
     pub other_runs: Vec<wire::OtherRun>,
     /// Whether the job is a run in place that has written none of them.
     pub has_no_own_files: bool,
-    /// When the run has last written one of them, if its node knows.
+    /// When the run has written the largest of them, if its node knows.
     pub written_ns: Option<i64>,
     /// What the nodes are in doubt about.
     doubts: Vec<String>,

@@ -315,10 +315,9 @@ async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copie
     let (copied, _) = until_interrupted(download).await?;
     copied.ok_or_else(|| {
         Failure::usage(format!(
-            "{0} {1}; `muster describe {0}` names those in its folder, and `muster cp {0}:PATH` \
-             copies a file or a folder, from the kept copies if the originals have changed",
-            job.name,
-            written::NO_OUTPUTS
+            "{0} ran in place, and its node lists no outputs; `muster cp {0}:PATH` copies a file or \
+             a folder",
+            job.name
         ))
     })
 }

@@ -14,7 +14,9 @@ use crate::cluster::objects;
 use crate::cluster::submit::ApplyOptions;
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::jobs::written;
 use crate::output::{Spinner, TextTable, line, print_message, print_rows, print_value};
+use crate::target::is_job;
 
 /// `muster retention`
 #[derive(Debug, Args)]
@@ -82,7 +84,16 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
                 None => None,
             };
         }
-        policy["spec"] = spec.into();
+        let spec = Value::from(spec);
+        let text = spec.to_string();
+        policy["spec"] = spec;
+        // The policy applies at once. The write reports what is wrong with it.
+        if !args.dry_run
+            && let Ok(expired) =
+                Spinner::show_during("selecting", client.preview_retention(&text)).await
+        {
+            warn_of_only_copies(&client, &expired, "are").await;
+        }
         let policies = std::slice::from_ref(&policy);
         let options = ApplyOptions { dry_run: args.dry_run, ..ApplyOptions::default() };
         objects::write(&client, "the retention policy", policies, options).await?;
@@ -114,7 +125,8 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
     } else if !spec["jobs"].is_null() && spec["outputs"].is_null() {
         print_message(
             "jobs that wrote files into the copies of their folders are kept, because nothing else \
-             has those files; --outputs sets a period for them",
+             has those files; --outputs sets a period for them. Muster's copies of what runs wrote \
+             in your own folders do not keep a run",
         );
     }
 
@@ -131,6 +143,7 @@ async fn preview(client: &Client, spec: &Value, format: Format) -> Result<(), Fa
         }
         expired => expired?,
     };
+    warn_of_only_copies(client, &expired, "would be").await;
 
     if matches!(format, Format::Json | Format::Yaml) {
         let mut items = Vec::new();
@@ -150,6 +163,13 @@ async fn preview(client: &Client, spec: &Value, format: Format) -> Result<(), Fa
         });
     }
     Ok(())
+}
+
+/// Names the files of expired runs whose originals have changed. Their copies do not keep a run.
+async fn warn_of_only_copies(client: &Client, expired: &[api::Ref], verb: &str) {
+    let jobs = expired.iter().filter(|it| is_job(&it.kind)).cloned().collect();
+    let heading = format!("the only copies of these files {verb} deleted with their runs");
+    written::warn_of_only_copies(client, jobs, &heading).await;
 }
 
 /// Returns the cluster's policy, or an empty one.

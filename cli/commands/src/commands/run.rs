@@ -54,6 +54,7 @@ use crate::exit::{EXIT_INTERRUPTED, EXIT_JOB_FAILED, Failure};
 use crate::files::{self, Manifest};
 use crate::interrupts::Interrupts;
 use crate::jobs::follow::{Ended, Follower};
+use crate::jobs::outputs;
 use crate::jobs::training::{self, Aborted};
 use crate::output::{
     StatusBar, line, print_message, print_value, printable, routine, stderr_is_terminal,
@@ -104,6 +105,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         script::hide_routine(global, args)?;
     }
     let (training, in_place) = Box::pin(script::prepare(&client, global, args)).await?;
+    outputs::warn_of_foreign_mounts(&client, &global.namespace, &args.program.volume).await;
     let parallel_trials = search.as_ref().map_or(1, SearchSpec::parallel_trials);
     if args.resume.is_none()
         && !args.program.pty

@@ -8,15 +8,16 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use muster_client::{Client, Error as ClientError, ServerStream, api};
 use muster_disk::human_size;
-use muster_folders::outputs::{self, Answer, Holder, JobNodes, Listing, Node, Row};
+use muster_folders::outputs::{self, Answer, Gap, Holder, JobNodes, Listing, Node, Row};
 use muster_folders::tree::chunks::Bytes;
-use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
+use muster_model::{ErrorCode, StorageUri};
 use serde_json::{Value, json};
 
+use super::written;
 use crate::exit::Failure;
 use crate::json::decode;
-use crate::output::{Spinner, TextTable, line, print_message, print_rows};
+use crate::output::{Spinner, TextTable, line, print_message, print_rows, printable};
 use crate::target::get_request;
 
 /// How long a command that only mentions the outputs waits for their names.
@@ -82,13 +83,19 @@ impl Outputs {
     }
 
     /// Lists everything that the job has written, for a command that copies it. Returns `None` for
-    /// a job that ran in the user's folder, and is known to have left nothing in `/tmp`.
+    /// a job that ran in the user's folder, and of which the nodes list nothing.
     pub(crate) async fn list(&self, job: &api::Ref) -> Option<Listing> {
         // `may_exist` lags behind what a manifest leaves in `/var/tmp`, so the nodes decide.
         let message = format!("listing the files of {}", job.name);
         let listing = Spinner::show_during(&message, self.nodes.list()).await;
         let is_empty = listing.files().next().is_none() && listing.gaps.is_empty();
-        (self.nodes.has_copies || !is_empty).then_some(listing)
+        if self.nodes.has_copies || !is_empty {
+            return Some(listing);
+        }
+        for warning in listing.warnings() {
+            print_message(format!("warning: {warning}"));
+        }
+        None
     }
 }
 
@@ -137,13 +144,24 @@ pub(crate) async fn known(client: &Client, job: &api::Ref) -> Known {
 }
 
 /// Warns if `path` has files that the job has not written. Whatever reads them reports any error.
-pub(crate) async fn warn_of_submitted(client: &Client, job: &api::Ref, path: &Path) {
+pub(crate) async fn warn_of_foreign_files(client: &Client, job: &api::Ref, path: &Path) {
     let warning = async {
-        let outputs = Outputs::find(client, job, "").await.ok()??;
-        if !outputs.nodes.has_copies {
+        if written::warn_of_changed(client, job, path).await {
             return None;
         }
-        outputs.nodes.list_path(path).await.ok()?.submitted_warning()
+        let outputs = Outputs::find(client, job, "").await.ok()??;
+        match outputs.nodes.list_path(path).await {
+            Ok(listing) if listing.has_no_own_files || !listing.other_runs.is_empty() => {
+                Some(printable(&listing.warnings().join("; ")))
+            }
+            Ok(listing) => listing.submitted_warning(),
+            // The node refuses another writer's file, but a mount reads the folder itself.
+            Err(outputs::Error::Incomplete(gaps)) if !outputs.nodes.has_copies => {
+                let Gap::Node { reason, .. } = gaps.first()? else { return None };
+                Some(printable(reason))
+            }
+            Err(_) => None,
+        }
     };
     let warning = tokio::time::timeout(MENTION_TIMEOUT, Box::pin(warning));
     let message = format!("listing the files of {}", job.name);
@@ -152,9 +170,27 @@ pub(crate) async fn warn_of_submitted(client: &Client, job: &api::Ref, path: &Pa
     }
 }
 
+/// Like [`warn_of_foreign_files`], for the runs that the values of `--volume` mount.
+pub(crate) async fn warn_of_foreign_mounts(client: &Client, namespace: &str, volumes: &[String]) {
+    for volume in volumes {
+        let Some((address, _target)) = volume.rsplit_once(':') else { continue };
+        let Ok(StorageUri::JobFile { job, path }) = StorageUri::parse(address) else { continue };
+        let job = api::Ref { namespace: namespace.into(), name: job.into(), ..api::Ref::default() };
+        // The whole of a workspace always has submitted files.
+        if !path.is_empty() {
+            Box::pin(warn_of_foreign_files(client, &job, Path::new(path))).await;
+        }
+    }
+}
+
 /// Names the files that the deletion of a job takes along.
 pub(crate) async fn warn_of_deletion(client: &Client, job: &api::Ref) {
     let name = &job.name;
+    if let Some(files) = written::list(client, job).await.as_deref().and_then(written::only_copies)
+    {
+        print_message(format!("warning: the only copies of {files} are deleted with {name}"));
+    }
+
     let listing = match known(client, job).await {
         Known::Listed(listing) => listing,
         Known::Unknown => {

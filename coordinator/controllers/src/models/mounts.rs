@@ -119,9 +119,10 @@ fn locate(scope: Scope<'_>, user: Option<&UserName>, uri: &str) -> Result<Place,
 
         // Such a job need not have a node yet.
         if let StorageUri::JobFile { path, .. } = parsed
-            && let Some(path) = outputs::working_path_in_copies(job, path)
+            && let Some(inside) = outputs::working_path_in_copies(job, path)
         {
-            return Ok(ModelLocation::JobFolder { job: job.uid.clone(), path }.into());
+            scope.state.check_path_of_run(job, name, path)?;
+            return Ok(ModelLocation::JobFolder { job: job.uid.clone(), path: inside }.into());
         }
     }
 

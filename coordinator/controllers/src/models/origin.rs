@@ -36,6 +36,11 @@ pub struct ModelOutput {
 }
 
 impl ModelOutput {
+    /// Replaces the metrics, within their limit.
+    pub fn set_metrics(&mut self, metrics: BTreeMap<String, VersionMetric>) {
+        self.origin.metrics = metrics.into_iter().take(MAX_ENTRIES).collect();
+    }
+
     /// Corrects the origin of a run's files, of which `writers` have written some or all. Each
     /// comes with the first of its paths.
     pub fn credit(

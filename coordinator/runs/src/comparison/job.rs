@@ -192,6 +192,13 @@ fn add_inputs(facts: &mut Facts, record: &RunRecord) {
     if let Some(paths) = record.left_out.describe(MAX_PATHS_SHOWN) {
         facts.notes.push(format!("not recorded: {paths}"));
     }
+
+    // The code of a run that was not observed, or a folder, also has what runs have written.
+    let outputs = record.observation.iter().flat_map(|seen| seen.outputs.iter().flatten());
+    for output in outputs.filter(|it| it.files.is_none() && it.writer.is_own()) {
+        let path = std::path::Path::new(&record.left_out.directory).join(&output.path);
+        facts.left_out.paths.push(path.display().to_string());
+    }
 }
 
 #[cfg(test)]

@@ -166,6 +166,9 @@ impl<'a> Importer<'a> {
             OutputFiles::JobFile { job, location, other_runs, is_listed } => {
                 let (files, writers) =
                     self.job_file(*job, location, *other_runs, *is_listed, warnings).await?;
+                if self.is_version {
+                    writers.date_metrics(self.context, self.state, *job, &mut output).await;
+                }
                 writers.credit(self.state, namespace, &mut output);
                 files
             }

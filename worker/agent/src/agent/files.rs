@@ -56,7 +56,10 @@ fn answer(
     };
     let query = logs::query(call.job_uid.clone(), &call.replica, call.generation);
 
-    let other = other_folder(&call, &wanted, &query, &mut path, runtime, steps)?;
+    let mut other = None;
+    if !is_listed_in_tmp(&call, &wanted, &query, path.as_deref(), runtime) {
+        other = other_folder(&call, &wanted, &query, &mut path, runtime, steps)?;
+    }
     let is_workspace = other.is_none();
     let folder = match other {
         Some(folder) => folder,
@@ -122,6 +125,26 @@ fn stopped_run<'a>(
         is_reported,
         has_unseen_rival: call.has_unseen_rival,
         other_runs: if call.accepts_other_runs { OtherRuns::Accepted } else { OtherRuns::Refused },
+    })
+}
+
+/// Whether a path in `/tmp` is among the outputs of a run whose project is there, and so is not in
+/// the replica's private `/tmp`.
+fn is_listed_in_tmp(
+    call: &wire::FilesCall,
+    wanted: &wire::FilesWanted,
+    query: &LogQuery,
+    path: Option<&Path>,
+    runtime: &dyn Runtime,
+) -> bool {
+    let Some(path) = path.filter(|path| path.starts_with(TMP_PATH)) else { return false };
+    let project = Path::new(&wanted.directory);
+    if call.run_ended_ms == 0 || !project.iter().take(3).eq(path.iter().take(3)) {
+        return false;
+    }
+    let Ok(folder) = runtime.working_folder(query, project) else { return false };
+    stopped_run(call, wanted, query, &folder).is_some_and(|run| {
+        runtime.files_of_run(&run, Some(path)).map_or(true, |files| files.source.is_some())
     })
 }
 

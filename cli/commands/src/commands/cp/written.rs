@@ -17,11 +17,8 @@ use super::archives::{self, Archives};
 use super::progress::Counter;
 use crate::exit::Failure;
 use crate::jobs::outputs::{Outputs, failure};
+use crate::jobs::written;
 use crate::output::{counted, print_message};
-
-/// Follows the name of a job that has no outputs to copy as a whole.
-pub(super) const NO_OUTPUTS: &str = "had no private workspace (--workspace private), so it wrote \
-    its files in place, such as in a folder that the nodes share or on a volume";
 
 /// Checks before a run that the directory of `--fetch` can be created and written.
 pub(crate) fn check_destination(directory: &Path) -> Result<(), Failure> {
@@ -60,7 +57,7 @@ pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<
     let name = &job.name;
     let (copied, coverage) = download_outputs(client, job, to, TmpOfShared::Optional).await?;
     let Some(Copied { files, .. }) = copied else {
-        print_message(format!("nothing to fetch: {name} {NO_OUTPUTS}"));
+        print_message(format!("nothing to fetch: {name} has no known outputs"));
         return Ok(coverage);
     };
     let verb = if files == 1 { "is" } else { "are" };
@@ -69,7 +66,8 @@ pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<
     Ok(coverage)
 }
 
-/// Copies all outputs of a job into a directory. Returns `None` if it has written them in place.
+/// Copies all outputs of a job into a directory. Returns `None` if it ran in place, and none are
+/// known.
 pub(super) async fn download_outputs(
     client: &Client,
     job: &api::Ref,
@@ -77,11 +75,12 @@ pub(super) async fn download_outputs(
     tmp: TmpOfShared,
 ) -> Result<(Option<Copied>, Coverage), Failure> {
     let in_place = (None, Coverage::Complete);
-    let Some(outputs) = Outputs::find(client, job, "").await? else {
+    let Some(mut outputs) = Outputs::find(client, job, "").await? else {
         let Some(archives) = Archives::of(client, job).await? else { return Ok(in_place) };
         let files = archives.fetch(&directory(to)?, u64::MAX).await?;
         return Ok((Some(Copied { files, bytes: 0 }), Coverage::Complete));
     };
+    outputs.nodes = outputs.nodes.with_files_in_place();
     let Some(mut listing) = outputs.list(job).await else { return Ok(in_place) };
 
     let coverage = match listing.require_all_nodes() {
@@ -120,6 +119,15 @@ pub(super) async fn download_outputs(
             "{} had a private /tmp; the files that it left there are in {}",
             job.name,
             to.join(TMP_FOLDER).display()
+        ));
+    }
+    if outputs.nodes.has_copies
+        && let Some(entries) = written::list(client, job).await
+        && let Some(names) = written::names(&entries, |_| true)
+    {
+        print_message(format!(
+            "{0} has also written {names} outside its workspace; `muster cp {0}:PATH` copies that",
+            job.name
         ));
     }
     Ok((Some(Copied { files: downloaded.files, bytes: downloaded.bytes }), coverage))

@@ -5,18 +5,17 @@ use std::process::ExitCode;
 
 use futures_util::{StreamExt as _, stream};
 use muster_client::{Client, api};
-use muster_model::run_record::RunRecord;
 use muster_model::{Millis, RunNumber};
+use muster_runs::outputs::Custody;
 use serde::Serialize;
 use serde_json::json;
 
 use super::args::Prune;
 use crate::args::{Format, Global};
-use crate::cluster::folder::first_names;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::jobs::outputs::{self, Outputs};
-use crate::jobs::training;
+use crate::jobs::{training, written};
 use crate::output::{Spinner, counted, line, print_message, print_value};
 use crate::runs;
 use crate::runs::history::RunHistory;
@@ -33,6 +32,7 @@ pub(super) enum Outcome {
     /// One of its nodes has not said what it has.
     MayHaveOutputs,
     HasPin,
+    Marked,
     MayBeMounted,
 }
 
@@ -46,7 +46,10 @@ pub(super) async fn run(global: &Global, args: &Prune) -> Result<ExitCode, Failu
     let format = args.output.output;
     let is_text = !matches!(format, Format::Json | Format::Yaml);
     let mounted = &mounted_jobs(client, global, args).await?;
-    let pruning = selected.into_iter().map(|job| async move {
+    let pruning = selected.into_iter().map(|(job, is_marked)| async move {
+        if is_marked {
+            return Ok((job, Outcome::Marked));
+        }
         // A job may have mounted the run while that still had the plain name.
         let names = [job.name.as_str(), RunNumber::split(&job.name).0];
         if names.iter().any(|name| mounted.contains(&(job.namespace.clone(), (*name).to_owned()))) {
@@ -82,6 +85,7 @@ pub(super) async fn run(global: &Global, args: &Prune) -> Result<ExitCode, Failu
             Outcome::HasOutputs => ("with outputs", "--outputs"),
             Outcome::MayHaveOutputs => ("whose nodes have not listed their files", "--outputs"),
             Outcome::HasPin => ("with a pinned checkpoint", "`muster delete`"),
+            Outcome::Marked => ("with a mark", "`muster delete`"),
             Outcome::MayBeMounted => ("that an unfinished job may mount", "`muster delete`"),
         };
         let count = counted(names.len(), "run");
@@ -122,24 +126,28 @@ async fn mounted_jobs(
     Ok(mounted)
 }
 
-/// Returns the earlier runs that the options select, the oldest first.
-async fn select(client: &Client, global: &Global, args: &Prune) -> Result<Vec<api::Ref>, Failure> {
+/// Returns the earlier runs that the options select, the oldest first, and whether each is marked.
+async fn select(
+    client: &Client,
+    global: &Global,
+    args: &Prune,
+) -> Result<Vec<(api::Ref, bool)>, Failure> {
     let mut request = api::ListRequest { refs_only: true, ..list_request(global, args) };
     let all = earlier_runs(client, request.clone()).await?;
     request.ended_ms_ago = args.older_than.map(|age| Millis::from(age).0);
     let old = earlier_runs(client, request).await?;
-    let old: BTreeSet<&str> = old.iter().map(|job| job.uid.as_str()).collect();
+    let old: BTreeSet<&str> = old.iter().map(|(job, _)| job.uid.as_str()).collect();
 
     let mut seen: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     let mut selected = Vec::new();
-    for job in all.iter().rev() {
+    for (job, is_marked) in all.iter().rev() {
         let (name, _) = RunNumber::split(&job.name);
         let position = seen.entry((&job.namespace, name)).or_default();
         *position += 1;
 
         let is_named = args.names.is_empty() || args.names.iter().any(|it| it.as_str() == name);
         if is_named && *position > args.keep && old.contains(job.uid.as_str()) {
-            selected.push(job.clone());
+            selected.push((job.clone(), *is_marked));
         }
     }
     selected.reverse();
@@ -149,24 +157,21 @@ async fn select(client: &Client, global: &Global, args: &Prune) -> Result<Vec<ap
 async fn earlier_runs(
     client: &Client,
     request: api::ListRequest,
-) -> Result<Vec<api::Ref>, Failure> {
-    let jobs = client.list(request).await?.items.into_iter().filter_map(|item| item.r#ref);
-    Ok(jobs.filter(runs::is_earlier_run).collect())
+) -> Result<Vec<(api::Ref, bool)>, Failure> {
+    let items = client.list(request).await?.items.into_iter();
+    let jobs = items.filter_map(|item| Some((item.r#ref?, item.is_marked)));
+    Ok(jobs.filter(|(job, _)| runs::is_earlier_run(job)).collect())
 }
 
-/// Names the files of a run in place of which its node has copies. They do not keep the run.
+/// Names the files in the user's folders of which a run's node has copies. They do not keep the run.
 async fn warn_of_copies(client: &Client, job: &api::Ref) {
-    let api::Ref { kind, namespace, name, .. } = job.clone();
-    // An older coordinator knows none.
-    let Ok(reply) = client.run_record(api::RunName { kind, namespace, name }).await else { return };
-    let Ok(RunRecord { observation: Some(seen), .. }) = crate::json::decode(&reply.json) else {
-        return;
-    };
-    let kept = seen.outputs.into_iter().flatten().filter(|output| output.is_kept);
-    let paths = Vec::from_iter(kept.map(|output| output.path));
-    if !paths.is_empty() {
-        let paths = crate::output::printable(&first_names(&paths));
-        print_message(format!("warning: the copies of {paths} are deleted with {}", job.name));
+    let Some(entries) = written::list(client, job).await else { return };
+    let name = &job.name;
+    if let Some(paths) = written::only_copies(&entries) {
+        print_message(format!("warning: the only copies of {paths} are deleted with {name}"));
+    }
+    if let Some(paths) = written::names(&entries, |entry| entry.custody == Custody::Kept) {
+        print_message(format!("warning: the copies of {paths} are deleted with {name}"));
     }
 }
 
@@ -181,8 +186,9 @@ async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Outcome,
         outputs::warn_of_deletion(client, job).await;
     } else if let Some(outcome) = check_outputs(client, job).await {
         return Ok(outcome);
+    } else {
+        warn_of_copies(client, job).await;
     }
-    warn_of_copies(client, job).await;
     if args.dry_run {
         return Ok(Outcome::WouldBeDeleted);
     }

@@ -138,7 +138,7 @@ impl StoredModel {
         let count = if is_wide { usize::MAX } else { MAX_METRICS_SHOWN };
         let metrics = origin.metrics.iter().take(count);
         let metrics: Vec<_> = metrics.map(|(name, it)| format!("{name}={}", it.value)).collect();
-        let label = if has_last_values(origin) { "job's last: " } else { "" };
+        let label = if has_reported_values(origin) { "reported: " } else { "" };
         let mut row = vec![
             format!("{}@{}", self.metadata.name, version.number),
             self.spec.aliases_of(version.number).join(","),
@@ -341,13 +341,13 @@ fn print_origin(origin: &VersionOrigin) {
         let step = step.map(|step| format!(" at step {step}")).unwrap_or_default();
         print_field(if index == 0 { "Metrics:" } else { "" }, &format!("{name} = {value}{step}"));
     }
-    if has_last_values(origin) {
-        print_field("", "(the job's last values; the files may be from another step)");
+    if has_reported_values(origin) {
+        print_field("", "(as the job reported them; the files may be from another step)");
     }
 }
 
-/// Whether nothing ties the metrics to the files, which a job may have written at any step.
-fn has_last_values(origin: &VersionOrigin) -> bool {
+/// Whether at most their times tie the metrics to the files.
+fn has_reported_values(origin: &VersionOrigin) -> bool {
     !origin.metrics.is_empty() && origin.checkpoint.is_none() && origin.run.is_none()
 }
 
@@ -358,10 +358,10 @@ mod tests {
     #[test]
     fn values_without_a_checkpoint_are_the_last_of_the_job() {
         let mut origin = VersionOrigin::default();
-        assert!(!has_last_values(&origin));
+        assert!(!has_reported_values(&origin));
         origin.metrics.insert("loss".into(), VersionMetric { value: 2.0, step: Some(45) });
-        assert!(has_last_values(&origin));
+        assert!(has_reported_values(&origin));
         origin.checkpoint = Some("step-00000045-g1".into());
-        assert!(!has_last_values(&origin));
+        assert!(!has_reported_values(&origin));
     }
 }

@@ -92,6 +92,8 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
         "only the drained nodes have the following data, and jobs that mount these claims wait for \
          them. --move-data moves it to other nodes"
     });
+    let has_outputs =
+        copies.warn_of_outputs(client, "only the drained nodes have these outputs of runs").await;
 
     let mut drained = Vec::new();
     for name in &args.names {
@@ -104,6 +106,10 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
     }
 
     print_changes(&drained, args.output.output)?;
+    if has_outputs && args.data.move_data {
+        let message = "some outputs were not moved; save them with `muster cp job://RUN DIRECTORY`";
+        return Err(Failure::refused(ErrorCode::DATA_REFUSED, message));
+    }
     Ok(ExitCode::SUCCESS)
 }
 

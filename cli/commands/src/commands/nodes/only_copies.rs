@@ -12,6 +12,7 @@ use crate::args::Format;
 use crate::cluster::data;
 use crate::commands::data::only_copies::only_on;
 use crate::exit::Failure;
+use crate::jobs::written;
 use crate::output::{StatusBar, line, print_message, print_value};
 
 /// What has become of the only copies on some nodes.
@@ -109,6 +110,18 @@ impl OnlyCopies {
         }
     }
 
+    /// Names the overwritten outputs whose copies remain, which are stored with the logs of their
+    /// runs. Returns whether there are any.
+    pub(super) async fn warn_of_outputs(&self, client: &Client, heading: &str) -> bool {
+        let logs = self.remaining.iter().filter(|item| data::is_log(item));
+        let job = |item: &api::DataItem| api::Ref {
+            namespace: data::namespace(item).to_owned(),
+            name: item.label.clone(),
+            ..api::Ref::default()
+        };
+        written::warn_of_only_copies(client, logs.map(job).collect(), heading).await
+    }
+
     /// Adds `onlyCopies` and `movedData` of one node to a JSON object.
     pub(super) fn add_to(&self, node: &str, object: &mut Value) {
         for (field, items) in [("onlyCopies", &self.remaining), ("movedData", &self.moved)] {
@@ -154,6 +167,7 @@ pub(super) async fn remove(client: &Client, args: &Remove) -> Result<ExitCode, F
         }
         print_message(format!("warning: no other node keeps the data set {version}"));
     }
+    copies.warn_of_outputs(client, "only this node has these outputs of runs").await;
     if let Err(error) = client.remove_node(name).await {
         copies.warn("only this node has the following data, which --move-data moves");
         return Err(error.into());

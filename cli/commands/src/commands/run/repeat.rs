@@ -2,16 +2,17 @@
 
 mod inputs;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use muster_client::{Client, api};
 use muster_folders::outputs::START_LINK;
-use muster_folders::{EntryKind, List, Scan};
+use muster_folders::{Entry, EntryKind, List, Scan};
 use muster_launch::repetition::{self, Repetition};
 use muster_model::annotations::{FOLDER, JobOptions, RUN, WORKSPACE, Workspace};
+use muster_model::observation::Output;
 use muster_model::run_record::{Code, LeftOut, Python, RunRecord, SoftwareSource};
 use muster_model::{ErrorCode, MetaField, ObjectMeta, RELATIVE_TARGET, RunNumber};
 use muster_shim::installed::{SearchPath, python_at};
@@ -228,8 +229,9 @@ fn check_initial_checkpoints(
     Ok(())
 }
 
-/// Removes the links into the run's own directory, through which a repetition would overwrite the
-/// results of later runs. Virtual environments stay, because a script may activate one.
+/// Removes the links through which a repetition would overwrite the results of later runs: those
+/// into the run's own directory, and those through which it has written. Virtual environments stay,
+/// because a script may activate one.
 fn without_shared_paths(list: &List, record: &RunRecord) -> Result<List, muster_folders::Error> {
     let directory = record.root();
     let mut entries = list.entries().to_vec();
@@ -240,7 +242,42 @@ fn without_shared_paths(list: &List, record: &RunRecord) -> Result<List, muster_
         }
         _ => true,
     });
+
+    // An empty directory also covers the link at the project's absolute path.
+    for link in written_links(list, record) {
+        entries.retain(|entry| entry.path != link);
+        for path in link.ancestors().filter(|path| path.file_name().is_some()) {
+            if entries.iter().all(|entry| entry.path != path) {
+                entries.push(Entry { path: path.to_owned(), kind: EntryKind::Directory });
+            }
+        }
+    }
     List::new(entries)
+}
+
+/// Returns the paths in a run's code of the links that lead out of it, and through which it has
+/// written. The code of a run in place has no such links, so its directory is examined.
+fn written_links(list: &List, record: &RunRecord) -> BTreeSet<PathBuf> {
+    let mut links = BTreeSet::new();
+    let Some(root) = record.root() else { return links };
+    let leads_out = |path: &&Path| match list.get(path) {
+        Some(EntryKind::Link(target)) => {
+            !without_parent_steps(&root.join(path).with_file_name(target)).starts_with(root)
+        }
+        Some(_) => false,
+        None => root.join(path).is_symlink(),
+    };
+    for output in outputs_of(record).filter(|output| Path::new(&output.path).is_relative()) {
+        let path = Path::new(&record.left_out.directory).join(&output.path);
+        let directories = path.ancestors().skip(usize::from(output.files.is_none()));
+        let directories = directories.filter(|it| it.file_name().is_some());
+        links.extend(directories.filter(leads_out).last().map(Path::to_owned));
+    }
+    links
+}
+
+fn outputs_of(record: &RunRecord) -> impl Iterator<Item = &Output> {
+    record.observation.iter().flat_map(|seen| seen.outputs.iter().flatten())
 }
 
 /// Returns where a `path` of the `current` directory is in the code, and its absolute path.
@@ -304,6 +341,21 @@ fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf]) {
     }
     for warning in self::inputs::warnings(record, &mounted, share) {
         print_message(printable(&format!("warning: {warning}")));
+    }
+
+    let is_outside = |path: &&String| {
+        Path::new(path).is_absolute()
+            && record.root().is_none_or(|it| !Path::new(path).starts_with(it))
+    };
+    let outside = outputs_of(record).map(|output| &output.path).filter(is_outside);
+    let outside = Vec::from_iter(outside.cloned());
+    if !outside.is_empty() {
+        print_message(printable(&format!(
+            "warning: {} wrote {} outside its project; if the program names that by an absolute \
+             path, the repetition overwrites it",
+            record.name,
+            folder::first_names(&outside)
+        )));
     }
 }
 

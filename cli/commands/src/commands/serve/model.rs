@@ -159,7 +159,7 @@ impl Model {
             && let Some(job) = Box::pin(find_job(client, global, job)).await
         {
             let path = if path.is_empty() { "." } else { path };
-            outputs::warn_of_submitted(client, &job, Path::new(path)).await;
+            Box::pin(outputs::warn_of_foreign_files(client, &job, Path::new(path))).await;
         }
         self.version(client, global).await.map(drop)
     }

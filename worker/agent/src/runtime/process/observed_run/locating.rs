@@ -220,7 +220,8 @@ impl<'a> List<'a> {
         let (source, doubt) = decided?;
         let mut files = RunFiles::default();
         files.header.warning = doubt.map(|doubt| format!("{shown} {doubt}")).unwrap_or_default();
-        files.header.written_ns = written.iter().map(|it| it.modified_ns).max().unwrap_or(0);
+        let largest = written.iter().max_by_key(|it| (it.size, it.modified_ns));
+        files.header.written_ns = largest.map_or(0, |it| it.modified_ns);
         // A directory outside the folder may be a home, of which only the outputs are wanted.
         let is_outside = name.is_absolute() && !is_plain(asked);
         if source == Source::Copies || is_outside && written.iter().all(|it| it.is_kept) {

@@ -1,0 +1,79 @@
+//! Warns about the files that runs have written in the user's folders, and about their copies.
+
+use std::path::Path;
+
+use futures_util::{StreamExt as _, stream};
+use muster_client::{Client, api};
+use muster_runs::Description;
+use muster_runs::outputs::{Custody, Entry};
+
+use crate::cluster::folder::first_names;
+use crate::json::decode;
+use crate::output::{counted, print_message, printable};
+
+/// How many runs are examined at once.
+const MAX_IN_FLIGHT: usize = 16;
+/// How many runs a warning names.
+const MAX_RUNS_SHOWN: usize = 20;
+
+/// Returns the list of what a run has written outside a private workspace. It is `None` if the
+/// caller may not read it, or the coordinator is older than 0.6.
+pub(crate) async fn list(client: &Client, job: &api::Ref) -> Option<Vec<Entry>> {
+    let api::Ref { kind, namespace, name, .. } = job.clone();
+    let reply = client.describe_run(api::RunName { kind, namespace, name }).await.ok()?;
+    Some(decode::<Description>(&reply.json).ok()?.outputs())
+}
+
+/// Names the selected entries for a message. Returns `None` if there are none.
+pub(crate) fn names(entries: &[Entry], is_selected: impl Fn(&Entry) -> bool) -> Option<String> {
+    let selected = entries.iter().filter(|entry| is_selected(entry));
+    let shown = |path: &str| if path.is_empty() { ".".to_owned() } else { path.to_owned() };
+    let paths = Vec::from_iter(selected.map(|entry| shown(&entry.output.path)));
+    (!paths.is_empty()).then(|| printable(&first_names(&paths)))
+}
+
+/// Names the files of which only a run's node may have the run's version.
+pub(crate) fn only_copies(entries: &[Entry]) -> Option<String> {
+    names(entries, Entry::may_be_only_copy)
+}
+
+/// Lists the only copies of some runs below a heading. Returns whether there are any.
+pub(crate) async fn warn_of_only_copies(
+    client: &Client,
+    jobs: Vec<api::Ref>,
+    heading: &str,
+) -> bool {
+    let examine = |job: api::Ref| async move {
+        let names = only_copies(&list(client, &job).await?)?;
+        Some(format!("  {} in {}: {names}", job.name, job.namespace))
+    };
+    let lines = stream::iter(jobs).map(examine).buffered(MAX_IN_FLIGHT).collect::<Vec<_>>();
+    let mut lines = Vec::from_iter(Box::pin(lines).await.into_iter().flatten());
+    if lines.is_empty() {
+        return false;
+    }
+    if lines.len() > MAX_RUNS_SHOWN {
+        let more = lines.drain(MAX_RUNS_SHOWN..).count();
+        lines.push(format!("  and the files of {}", counted(more, "more run")));
+    }
+    print_message(format!("warning: {heading}:\n{}", lines.join("\n")));
+    true
+}
+
+/// Warns if a run's path is mounted or served, and the folder no longer has the run's version of
+/// it. Returns whether it has warned.
+pub(crate) async fn warn_of_changed(client: &Client, job: &api::Ref, path: &Path) -> bool {
+    let Some(entries) = list(client, job).await else { return false };
+    let inside = path.strip_prefix(".").unwrap_or(path);
+    let is_changed = |entry: &Entry| {
+        matches!(entry.custody, Custody::OnlyCopy | Custody::Lost) && entry.output.overlaps(inside)
+    };
+    let Some(names) = names(&entries, is_changed) else { return false };
+    print_message(format!(
+        "warning: {names} changed after {0} had ended, and is read as it is now; `muster model add \
+         NAME job://{0}/{1}` takes the run's own copy, if there is one",
+        job.name,
+        path.display()
+    ));
+    true
+}

@@ -1,0 +1,249 @@
+//! The list of a run's outputs is true wherever it writes, and all readers use it.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use muster_tests::{Role, has_programs, until};
+use serde_json::Value;
+
+use super::{Project, fetch, muster};
+
+/// Writes its first argument to the paths of the others, and shows what the first one had before.
+const SAVE: &str = r#"
+import os, sys
+print("found", open(sys.argv[2]).read() if os.path.exists(sys.argv[2]) else "nothing")
+for path in sys.argv[2:]:
+    open(path, "w").write(sys.argv[1])
+"#;
+
+/// Returns a project whose `out` is a link to `../disk`.
+fn project_with_link() -> Option<Project> {
+    let project = has_programs(&["python3"]).then(|| Project::new("save.py", SAVE))?;
+    fs::create_dir(project.folder.join("../disk")).unwrap();
+    symlink("../disk", project.folder.join("out")).unwrap();
+    Some(project)
+}
+
+fn run(project: &Project, options: &str, command: &str) -> String {
+    let line = format!("--no-install {options} -- {command}");
+    let outcome = project.run(&Vec::from_iter(line.split_whitespace())).ok();
+    outcome.stdout + &outcome.stderr
+}
+
+fn read(project: &Project, path: &str) -> Option<String> {
+    fs::read_to_string(project.folder.join(path)).ok()
+}
+
+/// Returns the path and the custody of each output, once none is being copied.
+fn wrote(project: &Project, run: &str) -> Vec<String> {
+    until("the copies are complete", || {
+        let description = muster(project, &format!("describe {run} -o json")).ok().json();
+        let entries = description["run"]["wrote"].as_array().unwrap();
+        let text = |value: &Value| value.as_str().unwrap().to_owned();
+        let line = |it: &Value| format!("{} {}", text(&it["path"]), text(&it["custody"]));
+        let lines = Vec::from_iter(entries.iter().map(line));
+        lines.iter().all(|line| !line.ends_with("copying")).then_some(lines)
+    })
+}
+
+#[test]
+fn all_readers_give_a_run_its_own_model_behind_a_link_or_a_share() {
+    let Some(project) = project_with_link() else { return };
+    fs::create_dir(project.folder.join("shared")).unwrap();
+    project.write("save.sh", "printf $1 > $2");
+    for (name, options, program, path) in [
+        ("linked", "", "python3 save.py", "out/a.pt"),
+        ("native", "", "sh save.sh", "out/b.pt"),
+        ("private", "--workspace private", "python3 save.py", "out/c.pt"),
+        ("sharing", "--workspace private --share shared", "python3 save.py", "shared/d.pt"),
+    ] {
+        for weights in ["good", "bad"] {
+            run(
+                &project,
+                &format!("--name {name} {options}"),
+                &format!("{program} {weights} {path}"),
+            );
+        }
+        assert_eq!(wrote(&project, &format!("{name}@1")), [format!("{path} onlyCopy")]);
+        assert_eq!(wrote(&project, name), [format!("{path} kept")]);
+        assert_eq!(fetch(&project, &format!("{name}@1:{path}")).unwrap(), "good");
+        let pruned = muster(&project, &format!("disk prune {name} --outputs --dry-run")).ok();
+        assert!(pruned.stderr.contains(&format!("only copies of {path}")), "{pruned:#?}");
+        muster(&project, &format!("model add {name}-net job://{name}@1/{path}")).ok();
+        let file = path.rsplit('/').next().unwrap();
+        assert_eq!(fetch(&project, &format!("model://{name}-net@1/{file}")).unwrap(), "good");
+
+        let all = muster(&project, &format!("cp job://{name}@1 ../{name}")).ok();
+        if options.is_empty() {
+            assert_eq!(read(&project, &format!("../{name}/{path}")).unwrap(), "good");
+        } else {
+            assert!(all.stderr.contains(&format!("has also written {path}")), "{all:#?}");
+        }
+        let mount = format!("run --no-install --volume job://{name}@1/{path}:/in -- true");
+        assert_eq!(muster(&project, &mount).code, 3, "{name}");
+    }
+
+    muster(&project, "delete linked").ok();
+    let logs = project.instance.data().join("agent/logs");
+    until("its copies are deleted", || (fs::read_dir(&logs).unwrap().count() == 7).then_some(()));
+    assert_eq!(read(&project, "out/a.pt").unwrap(), "bad");
+}
+
+#[test]
+fn files_outside_the_folder_are_kept_unless_they_may_be_secret() {
+    let Some(project) = project_with_link() else { return };
+    fs::create_dir(project.folder.join("../models")).unwrap();
+    let models = project.folder.join("../models").canonicalize().unwrap().display().to_string();
+    let paths = "../models/net.pt ../models/credentials.json";
+    run(&project, "--fetch ../fetched", &format!("python3 save.py first {paths}"));
+    run(&project, "", &format!("python3 save.py second {paths}"));
+
+    assert_eq!(wrote(&project, "save@1"), [format!("{models}/net.pt onlyCopy")]);
+    assert_eq!(fetch(&project, "save@1:../models/net.pt").unwrap(), "first");
+    assert_eq!(fetch(&project, &format!("save@1:{models}/net.pt")).unwrap(), "first");
+    assert_eq!(fetch(&project, "save@1:../models/credentials.json"), None);
+    assert_eq!(
+        read(&project, &format!("../fetched/outside-folder{models}/net.pt")).unwrap(),
+        "first"
+    );
+}
+
+#[test]
+fn a_file_that_changed_after_a_run_is_not_its_own() {
+    let Some(project) = project_with_link() else { return };
+    run(&project, "--name first", "python3 save.py first model.pt");
+    for (name, option) in [("unrecorded", "--no-record"), ("unobserved", "--no-observe")] {
+        run(
+            &project,
+            &format!("--name {name} {option}"),
+            &format!("python3 save.py own {name}.pt"),
+        );
+        let own = muster(&project, &format!("cp {name}@1:{name}.pt ../own")).ok();
+        assert!(!own.stderr.contains("warning"), "{own:#?}");
+        let earlier = muster(&project, &format!("cp {name}:model.pt ../earlier")).ok();
+        assert!(earlier.stderr.contains("but by first@1"), "{earlier:#?}");
+        assert_eq!(fetch(&project, &format!("{name}@1:model.pt")), None);
+
+        project.write(&format!("{name}.pt"), "by hand");
+        assert_eq!(fetch(&project, &format!("{name}@1:{name}.pt")), None);
+        let added = muster(&project, &format!("model add {name}-net {name}:{name}.pt")).ok();
+        assert!(added.stderr.contains("changed after the run had ended"), "{added:#?}");
+        let shown = muster(&project, &format!("model show {name}-net@1")).ok().stdout;
+        assert!(!shown.contains("save.py"), "{shown}");
+    }
+
+    project.write("model.pt", "by hand");
+    let mounted = run(&project, "-d --volume job://first/model.pt:/in", "true");
+    assert!(mounted.contains("model.pt changed after first had ended"), "{mounted}");
+}
+
+#[test]
+fn an_output_is_no_difference_in_the_code_of_a_run_that_was_not_observed() {
+    let Some(project) = project_with_link() else { return };
+    run(&project, "--name first", "python3 save.py 1 metrics.json");
+    run(&project, "--name second --no-observe", "python3 save.py 2 metrics.json");
+    assert_eq!(super::code_changes(&project, "first second")["files"], serde_json::json!([]));
+}
+
+#[test]
+fn a_mount_names_the_files_of_other_runs() {
+    let Some(project) = project_with_link() else { return };
+    fs::create_dir(project.folder.join("run")).unwrap();
+    run(&project, "", "python3 save.py first run/log run/best.pt");
+    run(&project, "", "python3 save.py second run/log");
+    let mounted = run(&project, "-d --volume job://save/run:/in", "true");
+    assert!(mounted.contains("other runs: save@1 (run/best.pt)"), "{mounted}");
+}
+
+#[test]
+fn a_repetition_does_not_write_through_the_links_of_its_run() {
+    let Some(project) = project_with_link() else { return };
+    for (name, options) in [("private", "--workspace private"), ("shared", "")] {
+        run(&project, &format!("--name {name} {options}"), "python3 save.py first out/last.pt");
+        project.write("out/last.pt", "later");
+        let repeated = muster(&project, &format!("run --from {name}")).ok();
+        assert!(repeated.stdout.contains("found nothing"), "{repeated:#?}");
+        assert_eq!(read(&project, "out/last.pt").unwrap(), "later");
+        assert_eq!(fetch(&project, &format!("{name}-repeat:out/last.pt")).unwrap(), "first");
+
+        muster(&project, &format!("run --from {name} --share out")).ok();
+        assert_eq!(read(&project, "out/last.pt").unwrap(), "first");
+    }
+}
+
+#[test]
+fn retention_and_drains_name_the_only_copies() {
+    let project = Project::new("fit.sh", "echo $1 > model.txt; echo > $1.log");
+    for weights in ["first", "second"] {
+        run(&project, "", &format!("sh fit.sh {weights}"));
+    }
+    wrote(&project, "fit");
+    let named = "  fit@1 in default: model.txt\n";
+    let nodes = muster(&project, "get nodes -o name").ok().stdout;
+    let drain = format!("nodes drain {}", nodes.trim().trim_start_matches("node/"));
+    until("a drain names it", || {
+        muster(&project, &drain).ok().stderr.contains(named).then_some(())
+    });
+    let moved = muster(&project, &format!("{drain} --move-data"));
+    assert!(moved.code == 3 && moved.stderr.contains(named), "{moved:#?}");
+
+    until("the run has expired", || {
+        muster(&project, "retention 1s --dry-run").ok().stderr.contains(named).then_some(())
+    });
+    let applied = muster(&project, "retention 1s").ok();
+    assert!(applied.stderr.contains(named), "{applied:#?}");
+}
+
+#[test]
+fn a_failed_copy_is_not_called_kept_and_the_next_run_warns() {
+    let script = "echo 1 > model.txt; touch .ready; until [ -e .go ]; do sleep 0.01; done";
+    let project = Project::new("fit.sh", script);
+    let logs = project.instance.data().join("agent/logs");
+    run(&project, "-d --name first", "sh fit.sh");
+    until("it runs", || project.folder.join(".ready").exists().then_some(()));
+    let logs = fs::read_dir(logs).unwrap().next().unwrap().unwrap().path();
+    // A file in the place of the directory for the copies lets them fail, as a full disk does.
+    fs::write(logs.join("kept-1"), "").unwrap();
+    project.write(".go", "");
+    muster(&project, "wait first").ok();
+
+    assert_eq!(wrote(&project, "first"), ["model.txt onlyFolder"]);
+    let second = run(&project, "--name second", "sh fit.sh");
+    assert!(second.contains("may overwrite model.txt"), "{second}");
+    assert_eq!(wrote(&project, "first"), ["model.txt lost"]);
+}
+
+#[test]
+#[ignore = "verify: copies 1 GB"]
+fn a_copy_that_a_crash_has_interrupted_continues() {
+    let script = "echo $1 > labels; echo $1 > big; truncate -s $2 big; [ $1 = second ]";
+    let mut project = Project::new("fit.sh", script);
+    // The end of a run that fails does not wait for its copies.
+    let failed = muster(&project, "run --no-install --max-restarts 0 -- sh fit.sh first 1G");
+    assert_eq!(failed.code, 1, "{failed:#?}");
+    project.instance.kill(Role::Up);
+
+    project.instance.start(Role::Up);
+    muster(&project, "get").ok();
+    run(&project, "--name fit", "sh fit.sh second 1");
+    assert_eq!(wrote(&project, "fit@1"), ["big onlyCopy", "labels onlyCopy"]);
+    assert_eq!(fetch(&project, "fit@1:labels").unwrap(), "first\n");
+}
+
+#[test]
+#[ignore = "verify: takes six seconds"]
+fn a_model_gets_the_metrics_from_when_it_was_written() {
+    // The pauses are the training, by whose duration the values are told apart.
+    let script =
+        "for n in 9 2; do echo epoch=$((11 - n)) accuracy=0.$n; echo > $n.pt; sleep 3; done";
+    let project = Project::new("fit.sh", script);
+    project.write("pretrained.pt", "downloaded");
+    run(&project, "", "sh fit.sh");
+    let shown = |file: &str| {
+        muster(&project, &format!("model add net fit:{file}")).ok();
+        muster(&project, "model show net").ok().stdout
+    };
+    assert!(shown("9.pt").contains("accuracy = 0.9"));
+    assert!(shown("2.pt").contains("accuracy = 0.2"));
+    assert!(!shown("pretrained.pt").contains("accuracy"));
+}
