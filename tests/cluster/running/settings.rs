@@ -106,7 +106,7 @@ fn without_a_known_parser_an_option_stands_beside_the_value_of_its_file() {
 
 #[test]
 fn an_input_that_has_changed_is_named_by_a_comparison_and_a_repetition() {
-    let program = "open('own.bin', 'w').close()\n\
+    let program = "import os; os.system('date > own.bin')\n\
         for name in 'rows.csv', 'same.npy', '.env', 'own.bin', 'params.json': open(name).read()";
     let project = Project::new("fit.py", program);
     project.write("params.json", "{}");

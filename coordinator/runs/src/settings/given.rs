@@ -33,7 +33,9 @@ pub fn parsed_option<'p>(parsed: &'p ParsedSettings, option: &str) -> Option<(&'
 /// Whether a parsed setting can be the one that a file has as `PATH:KEY`.
 pub fn covers(parsed: &str, of_file: &str) -> bool {
     of_file.split_once(':').is_some_and(|(path, key)| {
-        is_same_name(parsed, key) || is_key_of_group(parsed, Path::new(path), key)
+        // This stands for the one file that each run has chosen, in whichever folder.
+        let is_chosen = path == "*" && parsed.strip_suffix(key).is_some_and(|it| it.ends_with('.'));
+        is_chosen || is_same_name(parsed, key) || is_key_of_group(parsed, Path::new(path), key)
     })
 }
 
@@ -94,6 +96,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_parsed_name_covers_the_key_of_its_own_group() {
+        let names = ["a.yaml:opt.lr", "conf/opt/*:lr", "*:lr", "conf/data/*:lr", "*:r", "opt.lr"];
+        assert_eq!(names.map(|it| covers("opt.lr", it)), [true, true, true, false, false, false]);
+    }
 
     #[test]
     fn a_file_value_never_stands_alone_if_the_run_got_another() {

@@ -127,10 +127,10 @@ impl Sources {
         }
 
         if is_final {
-            let is_input = |path: &Path| {
+            let is_input = |path: &Path, changed_ns: i64| {
                 let is_code = path.strip_prefix(&self.root).is_ok_and(|it| self.at_start.has(it));
-                let is_own = path.canonicalize().is_ok_and(|real| journal.has_written(&real));
-                !is_code && !is_own && !journal.has_written(path)
+                // A newer file is the run's own, also if another program has written it.
+                !is_code && changed_ns < run.started_ns
             };
             // The job can damage its notes, which must not cost it the rest of its record.
             match inputs::read(&run.opened, &run.places.folder, is_input) {

@@ -20,12 +20,13 @@ const MAX_PATH_BYTES: usize = 200;
 /// The end of a run waits for the digests, so a data set is known only by its size and time.
 const MAX_HASHED_BYTES: u64 = 32 << 20;
 
-/// Returns the first files that were noted in `opened` and are `is_input`, by their paths from
-/// `directory`. The job has written the notes, so this must run with its rights. Blocks.
+/// Returns the first files that were noted in `opened`, by their paths from `directory`. `is_input`
+/// gets each path, and when the file had last changed. The job has written the notes, so this must
+/// run with its rights. Blocks.
 pub(super) fn read(
     opened: &Path,
     directory: &Path,
-    is_input: impl Fn(&Path) -> bool,
+    is_input: impl Fn(&Path, i64) -> bool,
 ) -> io::Result<BTreeMap<String, Input>> {
     let notes = match untrusted::read(&opened.join(NOTES_FILE), MAX_NOTES_BYTES) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
@@ -40,7 +41,8 @@ pub(super) fn read(
         if inputs.len() == MAX_INPUTS {
             break;
         }
-        if inputs.contains_key(&name) || name.len() > MAX_PATH_BYTES || !is_input(path) {
+        if inputs.contains_key(&name) || name.len() > MAX_PATH_BYTES || !is_input(path, changed_ns)
+        {
             continue;
         }
         // A digest would help to guess a short secret.
