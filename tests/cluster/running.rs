@@ -1,10 +1,12 @@
 //! `muster run -- PROGRAM`: training without a manifest.
 
 mod as_without_muster;
+mod comparison;
 mod earlier_runs;
 mod idle;
 mod in_place;
 mod interrupts;
+mod marks;
 mod nodes;
 pub(crate) mod private_tmp;
 mod project_paths;
