@@ -93,6 +93,11 @@ fn a_program_that_has_run_once_for_each_gpu_is_told_so() {
         let outcome = run(&instance, &format!("--no-install {options}"), &["sh", "-c", ":"]).ok();
         assert_eq!(outcome.stderr.contains("use --no-torchrun-env"), is_told, "{outcome:#?}");
     }
+
+    // One copy may train while the other one fails.
+    let options = "--no-install --name failing --nproc-per-node gpu";
+    let failed = run(&instance, options, &["sh", "-c", "echo step 1 loss 0.5; exit 3"]);
+    assert!(failed.code == 1 && failed.stderr.contains("--no-torchrun-env"), "{failed:#?}");
 }
 
 #[test]

@@ -56,6 +56,19 @@ fn threads_follow_requests_gpus_and_parallel_trials() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
+fn a_launcher_with_several_processes_chooses_their_threads() {
+    let project = project();
+    for (processes, threads) in [(1, "64"), (2, "unset")] {
+        let script = format!(
+            "echo has ${{OMP_NUM_THREADS:-unset}}; exit; torchrun --nproc_per_node={processes} fit.py"
+        );
+        let output = project.run(&["--no-install", "--gpus", "0", "--", "sh", "-c", &script]).ok();
+        assert!(output.stdout.contains(&format!("has {threads}")), "{output:#?}");
+    }
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
 fn a_run_keeps_its_threads_on_a_node_that_has_changed() {
     let mut project = project();
     assert_threads(&project, "--gpus 1 --env SAVE=1", 8);

@@ -88,11 +88,16 @@ pub(crate) struct Inspection {
     pub(crate) own_rendezvous: bool,
     /// Whether the command passes a master port to the launcher.
     pub(crate) own_port: bool,
+    /// Whether the command gives the launcher another number of processes than 1.
+    pub(crate) own_processes: bool,
     pub(crate) single_node: Option<SingleNodeLaunch>,
     /// Whether any of its launches can span nodes. A script may choose between several.
     pub(crate) can_span_nodes: bool,
     node_count: Option<NodeCount>,
 }
+
+/// The options with which torchrun, accelerate and deepspeed get their number of processes.
+const PROCESS_OPTIONS: [&str; 3] = ["--nproc-per-node", "--num-processes", "--num-gpus"];
 
 /// Maximum nesting of wrappers and shells that is followed.
 const MAX_NESTING_DEPTH: usize = 16;
@@ -339,6 +344,8 @@ impl Inspection {
         let backends = values("--rdzv-backend");
 
         self.own_port |= has("--master-port");
+        self.own_processes |=
+            PROCESS_OPTIONS.into_iter().flat_map(values).any(|count| count != "1");
         self.own_rendezvous |= has("--standalone")
             || has("--rdzv-endpoint")
             || has("--rdzv-conf")

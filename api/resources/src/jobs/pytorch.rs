@@ -103,6 +103,7 @@ impl Kind for PyTorchJob {
             launch,
             gpus,
             nproc: &nproc,
+            overrides_nproc: inspect(&replica_specs).any(|found| found.own_processes),
             elastic: elastic.as_ref(),
             backoff_limit: job.policies.run.backoff_limit,
             needs_node_count: !findings.is_on_kubernetes()

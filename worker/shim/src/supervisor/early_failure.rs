@@ -6,33 +6,29 @@ use super::Supervisor;
 use crate::curves::Recorder;
 
 impl Supervisor {
-    /// Names the option for a program that cannot run as a rank of torchrun.
-    pub(super) fn explain_early_failure(&mut self, status: &ExitStatus) {
+    /// Names the option for a program that cannot run as a rank of torchrun: one that has failed
+    /// before its first step, or whose processes have never met in the gang's store.
+    pub(super) fn explain_default_processes(&mut self, status: &ExitStatus, is_store_unused: bool) {
+        let is_first_start = self.launch.spec.fence.generation == Generation(1);
+        let has_exited = matches!(status, ExitStatus::Code(_));
+        let Some(processes) = self.default_processes().filter(|_| is_first_start && has_exited)
+        else {
+            return;
+        };
+
         let has_stepped = self.training.observers.has_seen_step()
             || self.output.curves.as_ref().is_some_and(Recorder::has_seen_step);
-        let is_first_start = self.launch.spec.fence.generation == Generation(1);
-        if matches!(status, ExitStatus::Code(_))
-            && is_first_start
-            && !has_stepped
-            && let Some(processes) = self.default_processes()
-        {
+        if !status.is_success() && !has_stepped {
             self.control.notice(format!(
                 "the program failed before Muster saw a training step. Muster started {processes} \
                  with torchrun's variables, such as RANK; if the program works without Muster, try \
                  --no-torchrun-env, which starts one process without them"
             ));
-        }
-    }
-
-    /// Names the option for a program whose processes have succeeded without ever meeting.
-    pub(super) fn explain_separate_processes(&mut self) {
-        if self.launch.spec.role.processes > 1
-            && let Some(processes) = self.default_processes()
-        {
+        } else if is_store_unused && self.launch.spec.role.processes > 1 {
             self.control.notice(format!(
                 "Muster started {processes} and none of them connected to MASTER_PORT; if the \
-                 program is not written for torchrun, each has done all of its work and written \
-                 the same files, so use --no-torchrun-env, which starts one process"
+                 program is not written for torchrun, each has run all of it, with the same files, \
+                 so use --no-torchrun-env, which starts one process"
             ));
         }
     }

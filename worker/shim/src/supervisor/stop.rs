@@ -280,10 +280,8 @@ impl Supervisor {
         let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
         let status = self.excuse_warm_start(status);
         let has_failed = !status.is_success() && !self.shutdown.is_requested();
-        if has_failed {
-            self.explain_early_failure(&status);
-        } else if is_store_unused && status.is_success() && !self.shutdown.is_requested() {
-            self.explain_separate_processes();
+        if !self.shutdown.is_requested() {
+            self.explain_default_processes(&status, is_store_unused);
         }
         if let Some(directory) = self.substitute_directory.take()
             && (has_failed || directory.may_have_files())

@@ -24,6 +24,8 @@ pub(super) struct EnvPlan<'p> {
     /// How many GPUs the command is given.
     pub(super) gpus: u64,
     pub(super) nproc: &'p Nproc,
+    /// Whether the command gives its launcher several processes, whatever `nproc` is.
+    pub(super) overrides_nproc: bool,
     pub(super) elastic: Option<&'p Elastic<'p>>,
     pub(super) backoff_limit: Option<u32>,
     /// torchft expects a running store, also in a group of one process.
@@ -131,7 +133,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
 
     // A launcher's processes share the replica's cores, and torchrun gives each one thread unless
     // this variable is set.
-    if !is_launcher || plan.nproc.text == "1" {
+    if !is_launcher || (plan.nproc.text == "1" && !plan.overrides_nproc) {
         env.push(overridable("OMP_NUM_THREADS", hole(Variable::Threads)));
     }
 
