@@ -15,6 +15,7 @@ import json
 import os
 import signal
 import sys
+import threading
 import time
 import warnings
 from pathlib import Path
@@ -33,6 +34,10 @@ signal.signal(signal.SIGUSR1, lambda number, _: signals.append(number))
 
 def reach(fold, event, step):
     if f"{fold}:{event}:{step}" == FAULT and RANK == 0:
+        # On a busy machine, the last checkpoint may still be unfinished after several steps.
+        for thread in threading.enumerate():
+            if thread.name == "muster-checkpoint" and event != "commit":
+                thread.join()
         os.kill(os.getpid(), signal.SIGKILL)
     if event == "step" and f"{fold}:signal:{step}" == FAULT:
         signal.raise_signal(signal.SIGUSR1)
