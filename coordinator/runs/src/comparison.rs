@@ -5,6 +5,7 @@ mod job;
 mod pipeline;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use muster_apimachinery::ApiStatus;
 use muster_apiserver::Caller;
@@ -89,6 +90,9 @@ struct Facts {
     /// Whether the run is known to have run outside the image that its manifest names.
     is_image_unused: bool,
     left_out: LeftOut,
+    /// The outputs of runs in its directory, if its code may include them because no node has sorted
+    /// them out.
+    written_by_runs: BTreeSet<PathBuf>,
     /// The directory that a job was submitted from.
     directory: Option<String>,
     /// `None` for a pipeline.
@@ -108,6 +112,7 @@ impl Facts {
             is_code_uncertain: false,
             is_image_unused: false,
             left_out: LeftOut::default(),
+            written_by_runs: BTreeSet::new(),
             directory: None,
             settings: None,
             notes: Vec::new(),
@@ -180,6 +185,8 @@ pub fn compare_with_folder(
     let mut own = Facts::new(&subject);
     "folder".clone_into(&mut own.run.name);
     own.code = Some(Code::Stored(folder.to_string()));
+    own.left_out.directory.clone_from(&run.left_out.directory);
+    own.written_by_runs = job::written_by_runs(state, subject.job(state)?);
     let project = (subject.namespace, None);
     own.settings = Some(Source {
         project,

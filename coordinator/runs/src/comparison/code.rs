@@ -85,6 +85,9 @@ pub(super) fn changes(
         for (side, top, recorded) in [(&runs[0], tops[0], old), (facts, tops[1], new)] {
             drop_unrecorded(&mut paths, side, top, recorded, notes);
         }
+        for (side, top, other) in [(&runs[0], tops[0], new), (facts, tops[1], old)] {
+            paths.retain(|path| other.get(path).is_some() || !is_output(side, &top.join(path)));
+        }
 
         let to = facts.run.name.clone();
         if paths.len() > MAX_FILES {
@@ -125,6 +128,11 @@ fn drop_unrecorded(
         let name = &facts.run.name;
         notes.push(format!("files that {name} seems to lack may only be missing from its record"));
     }
+}
+
+/// Whether a path of a run's code is only there because a run has written it.
+fn is_output(facts: &Facts, path: &Path) -> bool {
+    path.strip_prefix(&facts.left_out.directory).is_ok_and(|it| facts.written_by_runs.contains(it))
 }
 
 /// Whether a path is in a directory that only a sent folder has, such as that of its packages.

@@ -1,5 +1,8 @@
 //! The values by which jobs are compared.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
 use muster_apiserver::Caller;
 use muster_apiserver::subject::{Result, Subject, internal};
 use muster_model::annotations::OBSERVE;
@@ -11,14 +14,14 @@ use muster_model::{
     COMMIT_VARIABLE, ContainerSpec, DIRTY_VARIABLE, EnvSource, RELATIVE_TARGET, RoleSpec,
     VolumeSource, without_query,
 };
-use muster_state::State;
+use muster_state::{Job, State};
 
 use super::{Facts, Section};
 use crate::access::{readable_code, require_access};
 use crate::list::summary;
 use crate::parameters;
 use crate::record::{self, measured_role};
-use crate::settings::Source;
+use crate::settings::{Source, recent_jobs};
 use crate::text::hidden;
 
 const MAX_PATHS_SHOWN: usize = 8;
@@ -35,6 +38,9 @@ pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result
     facts.is_image_unused = record.has_one_environment
         && record.software.as_ref().is_some_and(|it| it.source != SoftwareSource::Image);
     facts.settings = Some(Source::of(state, caller, job));
+    if state.tables().provenances.get(&job.id).is_none_or(|it| it.observed_code.is_none()) {
+        facts.written_by_runs = written_by_runs(state, job);
+    }
 
     facts.add(Section::Environment, "kind", subject.kind());
     for role in &job.gang.main_gang().roles {
@@ -54,6 +60,16 @@ pub(super) fn facts(state: &State, caller: &Caller, subject: &Subject) -> Result
     }
     facts.add_curves(state, job.id, "");
     Ok(facts)
+}
+
+/// Returns the paths that a job and the recent runs of its folder are known to have written there.
+pub(super) fn written_by_runs(state: &State, job: &Job) -> BTreeSet<PathBuf> {
+    let others = recent_jobs(state).map(|(_, other)| other).filter(|other| {
+        other.key.namespace == job.key.namespace && other.submit_dir == job.submit_dir
+    });
+    let outputs = others.chain([job]).filter_map(|run| state.observation(run.id)?.outputs);
+    let own = outputs.flatten().filter(|it| it.files.is_none() && it.writer.is_own());
+    own.map(|output| output.path.into()).collect()
 }
 
 /// A manifest has to name an image, also if its node runs other programs. The names stay if any
@@ -191,13 +207,6 @@ fn add_inputs(facts: &mut Facts, record: &RunRecord) {
     facts.directory = options.submit_dir.map(str::to_owned);
     if let Some(paths) = record.left_out.describe(MAX_PATHS_SHOWN) {
         facts.notes.push(format!("not recorded: {paths}"));
-    }
-
-    // The code of a run that was not observed, or a folder, also has what runs have written.
-    let outputs = record.observation.iter().flat_map(|seen| seen.outputs.iter().flatten());
-    for output in outputs.filter(|it| it.files.is_none() && it.writer.is_own()) {
-        let path = std::path::Path::new(&record.left_out.directory).join(&output.path);
-        facts.left_out.paths.push(path.display().to_string());
     }
 }
 

@@ -141,7 +141,8 @@ fn a_file_that_changed_after_a_run_is_not_its_own() {
 fn an_output_is_no_difference_in_the_code_of_a_run_that_was_not_observed() {
     let Some(project) = project_with_link() else { return };
     run(&project, "--name first", "python3 save.py 1 metrics.json");
-    run(&project, "--name second --no-observe", "python3 save.py 2 metrics.json");
+    run(&project, "--name between", "python3 save.py 2 scores.json");
+    run(&project, "--name second --no-observe", "python3 save.py 3 metrics.json");
     assert_eq!(super::code_changes(&project, "first second")["files"], serde_json::json!([]));
 }
 
@@ -246,4 +247,56 @@ fn a_model_gets_the_metrics_from_when_it_was_written() {
     assert!(shown("9.pt").contains("accuracy = 0.9"));
     assert!(shown("2.pt").contains("accuracy = 0.2"));
     assert!(!shown("pretrained.pt").contains("accuracy"));
+}
+
+/// Runs overwrite each other's models in all layouts, between edits and crashes during copies.
+#[test]
+#[ignore = "long: 60 runs and several crashes"]
+fn every_run_of_a_random_history_delivers_its_own_model() {
+    const LAYOUTS: [(&str, &str); 7] = [
+        ("", "model.pt"),
+        ("", "out/model.pt"),
+        ("", "shared/model.pt"),
+        ("", "../disk/model.pt"),
+        ("--no-record", "out/model.pt"),
+        ("--workspace private", "out/model.pt"),
+        ("--workspace private --share shared", "shared/model.pt"),
+    ];
+    for seed in 1..=3_usize {
+        let Some(mut project) = project_with_link() else { return };
+        fs::create_dir(project.folder.join("shared")).unwrap();
+        let mut state = seed;
+        let mut below = |limit: usize| {
+            state = (state * 1_103_515_245 + 12_345) % (1 << 31);
+            (state >> 8) % limit
+        };
+
+        let mut runs = Vec::new();
+        for number in 1..=20 {
+            let (options, path) = LAYOUTS[below(LAYOUTS.len())];
+            // A large file delays the copy of the model, and a failure does not wait for that.
+            let is_crashing = below(5) == 0;
+            let rest = if is_crashing { "truncate -s 200M out/large; false" } else { "true" };
+            let script = format!("python3 save.py {number} {path}; {rest}");
+            let words = format!("--name fit --no-install --max-restarts 0 {options} -- sh -c");
+            let outcome = project.run(&Vec::from_iter(words.split_whitespace().chain([&*script])));
+            assert_eq!(outcome.code, i32::from(is_crashing), "{outcome:#?}");
+            if is_crashing {
+                project.instance.kill(Role::Up);
+                project.instance.start(Role::Up);
+                project.instance.wait_until_ready();
+            } else if below(4) == 0 {
+                wrote(&project, "fit");
+                project.write(path, "by hand");
+            }
+            // An output has the name by which the folder leads to it.
+            runs.push((number, options, path.replace("../disk", "out")));
+        }
+
+        for (number, options, path) in runs {
+            let model = fetch(&project, &format!("fit@{number}:{path}"));
+            let is_excused = model.is_none() && options == "--no-record";
+            assert!(is_excused || model == Some(number.to_string()), "{seed} {number}: {model:?}");
+        }
+    }
 }

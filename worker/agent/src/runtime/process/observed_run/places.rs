@@ -13,7 +13,8 @@ use muster_outputs::Class;
 /// How many entries of a workspace are examined for links. What a run writes through a link that is
 /// not found gets an absolute name.
 const MAX_ENTRIES: usize = 5000;
-const MAX_LINKS: usize = 64;
+/// How many of its directories and links are followed, each of which takes several system calls.
+const MAX_FOLLOWED: usize = 200;
 /// A job has directories of its own at these paths, or keeps temporary files in them.
 const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 
@@ -33,28 +34,26 @@ impl Places {
         let copy = copy.map(resolve);
         let workspace = copy.as_deref().unwrap_or(folder);
         let mut links = BTreeMap::new();
-        let mut directories = VecDeque::from([workspace.to_owned()]);
+        let mut pending = VecDeque::from([(workspace.to_owned(), false)]);
         let mut entries_left = if is_project(workspace) { MAX_ENTRIES } else { 0 };
-        while entries_left > 0
-            && let Some(directory) = directories.pop_front()
-        {
+        for _ in 0..MAX_FOLLOWED {
+            let Some((path, is_link)) = pending.pop_front() else { break };
+            if path != workspace && is_cache(&path) {
+                continue;
+            }
+            if is_link {
+                let target = path.canonicalize().ok().filter(|it| !are_nested(it, workspace));
+                links.extend(path.strip_prefix(workspace).ok().map(Path::to_owned).zip(target));
+                continue;
+            }
             // A directory that the job cannot read has none of its outputs.
-            for entry in fs::read_dir(directory).into_iter().flatten().flatten().take(entries_left)
-            {
+            for entry in fs::read_dir(path).into_iter().flatten().flatten().take(entries_left) {
                 entries_left -= 1;
-                let path = entry.path();
-                let Ok(kind) = entry.file_type() else { continue };
-                if kind.is_file() || is_hidden(&entry.file_name()) || is_cache(&path) {
-                    continue;
-                }
-                if kind.is_dir() {
-                    directories.push_back(path);
-                } else if links.len() < MAX_LINKS
-                    && let Ok(target) = path.canonicalize()
-                    && let Ok(name) = path.strip_prefix(workspace)
-                    && !are_nested(&target, workspace)
-                {
-                    links.insert(name.to_owned(), target);
+                match entry.file_type() {
+                    _ if is_hidden(&entry.file_name()) => {}
+                    Ok(kind) if kind.is_symlink() => pending.push_front((entry.path(), true)),
+                    Ok(kind) if kind.is_dir() => pending.push_back((entry.path(), false)),
+                    _ => {}
                 }
             }
         }

@@ -3,16 +3,16 @@
 //! Everything here blocks, and runs with the job's rights.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fs, io};
 
 use muster_folders::{is_data_directory, is_project};
 use muster_outputs::in_place::Journal;
 
 use super::Shared;
 use super::places::{Places, resolve};
-use crate::runtime::process::set_aside::written::{Found, Search};
+use crate::runtime::process::set_aside::written::{DATA_SET_ENTRIES, Found, Search};
 
 /// The limit for the entries of the run's folder. A search delays the end of the run.
 pub(super) const MAX_SEARCHED: usize = 200_000;
@@ -45,11 +45,16 @@ impl Candidates {
         let mut found =
             Self { files: opened.iter().map(PathBuf::from).collect(), unfinished: Vec::new() };
 
+        let limit_of_link =
+            MAX_SEARCHED_ELSEWHERE.min(MAX_SEARCHED / places.targets().count().max(1));
         let mut searched = Vec::new();
         let mut partly_searched = Vec::new();
         for root in places.roots().into_iter().filter(|root| is_wanted(root)) {
             let is_folder = root == places.folder;
-            let limit = if is_folder { MAX_SEARCHED } else { MAX_SEARCHED_ELSEWHERE };
+            let limit = if is_folder { MAX_SEARCHED } else { limit_of_link };
+            if !is_folder && is_data_set(&root, since_ns) {
+                continue;
+            }
             if root.is_file() {
                 found.files.insert(root);
             } else if found.search(shared, &root, since_ns, limit)? {
@@ -106,6 +111,18 @@ impl Candidates {
     }
 }
 
+/// Whether a directory has many entries and no new one. A search skips such directories, except for
+/// the one in which it begins.
+fn is_data_set(directory: &Path, since_ns: i64) -> bool {
+    let modified = fs::metadata(directory).and_then(|found| found.modified());
+    modified.is_ok_and(|time| time < system_time(since_ns))
+        && fs::read_dir(directory).is_ok_and(|mut entries| entries.nth(DATA_SET_ENTRIES).is_some())
+}
+
+fn system_time(time_ns: i64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_nanos(time_ns.unsigned_abs())
+}
+
 /// Finds the files of a directory that were modified at a time or later.
 pub(super) fn search(
     shared: &Shared,
@@ -113,7 +130,7 @@ pub(super) fn search(
     since_ns: i64,
     max_entries: usize,
 ) -> io::Result<Found> {
-    let since = UNIX_EPOCH + Duration::from_nanos(since_ns.unsigned_abs());
+    let since = system_time(since_ns);
     let excluded = shared.data.path();
     Search { folder, since, sent: None, excluded, max_entries }.run().map_err(io::Error::other)
 }

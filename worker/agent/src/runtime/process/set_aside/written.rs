@@ -18,7 +18,7 @@ use super::Error;
 /// Limit for the entries of one search, which delays a restart.
 pub(super) const MAX_ENTRIES: usize = 500_000;
 /// A directory with more entries than this, none of them new, is taken for a data set.
-pub(super) const DATA_SET_ENTRIES: usize = 500;
+pub(crate) const DATA_SET_ENTRIES: usize = 500;
 /// The kernel's files always look new. A job may be submitted from `/`.
 const SKIPPED_PATHS: [&str; 2] = ["/proc", "/sys"];
 
