@@ -1,6 +1,7 @@
 //! What a run in the user's folder has read and written.
 
 mod one_list;
+mod outside;
 
 use std::fs;
 

@@ -311,7 +311,9 @@ async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copie
     let [kind, job, replica, path] = ["", job, "", ""].map(str::to_owned);
     let source = Location { kind, job, replica, path };
     let (job, _) = job_of(source.resolve(&client, global, Intent::Use).await?.target);
-    let download = written::download_outputs(&client, &job, to, written::TmpOfShared::Required);
+    let tmp = written::TmpOfShared::Required;
+    let in_place = written::FilesInPlace::Copied;
+    let download = written::download_outputs(&client, &job, to, tmp, in_place);
     let (copied, _) = until_interrupted(download).await?;
     copied.ok_or_else(|| {
         Failure::usage(format!(

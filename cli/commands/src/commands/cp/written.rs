@@ -52,12 +52,27 @@ pub(super) enum TmpOfShared {
     Optional,
 }
 
+/// Whether a copy of all outputs has those that a run has written in the user's folders.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FilesInPlace {
+    Copied,
+    /// The destination is the run's folder, which has them, also behind links to other disks.
+    Skipped,
+}
+
 /// `muster run --fetch`: copies all outputs of a job into a directory, and says so.
 pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<Coverage, Failure> {
     let name = &job.name;
-    let (copied, coverage) = download_outputs(client, job, to, TmpOfShared::Optional).await?;
+    let is_own_folder = fs::canonicalize(to).is_ok_and(|to| fs::canonicalize(".").ok() == Some(to));
+    let (in_place, reason) = if is_own_folder {
+        (FilesInPlace::Skipped, "has run in this folder")
+    } else {
+        (FilesInPlace::Copied, "has no known outputs")
+    };
+    let (copied, coverage) =
+        download_outputs(client, job, to, TmpOfShared::Optional, in_place).await?;
     let Some(Copied { files, .. }) = copied else {
-        print_message(format!("nothing to fetch: {name} has no known outputs"));
+        print_message(format!("nothing to fetch: {name} {reason}"));
         return Ok(coverage);
     };
     let verb = if files == 1 { "is" } else { "are" };
@@ -73,6 +88,7 @@ pub(super) async fn download_outputs(
     job: &api::Ref,
     to: &Path,
     tmp: TmpOfShared,
+    files_in_place: FilesInPlace,
 ) -> Result<(Option<Copied>, Coverage), Failure> {
     let in_place = (None, Coverage::Complete);
     let Some(mut outputs) = Outputs::find(client, job, "").await? else {
@@ -80,7 +96,9 @@ pub(super) async fn download_outputs(
         let files = archives.fetch(&directory(to)?, u64::MAX).await?;
         return Ok((Some(Copied { files, bytes: 0 }), Coverage::Complete));
     };
-    outputs.nodes = outputs.nodes.with_files_in_place();
+    if files_in_place == FilesInPlace::Copied {
+        outputs.nodes = outputs.nodes.with_files_in_place();
+    }
     let Some(mut listing) = outputs.list(job).await else { return Ok(in_place) };
 
     let coverage = match listing.require_all_nodes() {

@@ -200,7 +200,19 @@ async fn workspace(
     }
 
     // The coordinator has all files, so at most the list is sent.
-    let list = List::decode(list).and_then(|list| without_shared_paths(&list, record));
+    let list = List::decode(list).map_err(|error| folder::not_sent(&error))?;
+    let emptied = written_links(&list, record);
+    for link in emptied.iter().filter(|it| links.iter().all(|(shared, _)| !it.starts_with(shared)))
+    {
+        let path = record.left_out.seen_from_directory(link);
+        print_message(printable(&format!(
+            "{0} starts empty, because {1} has written through this link; `--share {0}` gives the \
+             original",
+            path.display(),
+            record.name
+        )));
+    }
+    let list = without_shared_paths(&list, record, emptied);
     let scan = list.and_then(|list| Scan::with_links(&list, &links));
     let scan = Arc::new(scan.map_err(|error| folder::not_sent(&error))?);
     folder::send_record(client, &global.namespace, &scan, &directory).await
@@ -230,9 +242,13 @@ fn check_initial_checkpoints(
 }
 
 /// Removes the links through which a repetition would overwrite the results of later runs: those
-/// into the run's own directory, and those through which it has written. Virtual environments stay,
-/// because a script may activate one.
-fn without_shared_paths(list: &List, record: &RunRecord) -> Result<List, muster_folders::Error> {
+/// into the run's own directory, and the `written` ones. Virtual environments stay, because a
+/// script may activate one.
+fn without_shared_paths(
+    list: &List,
+    record: &RunRecord,
+    written: BTreeSet<PathBuf>,
+) -> Result<List, muster_folders::Error> {
     let directory = record.root();
     let mut entries = list.entries().to_vec();
     entries.retain(|entry| match (&entry.kind, directory) {
@@ -244,7 +260,7 @@ fn without_shared_paths(list: &List, record: &RunRecord) -> Result<List, muster_
     });
 
     // An empty directory also covers the link at the project's absolute path.
-    for link in written_links(list, record) {
+    for link in written {
         entries.retain(|entry| entry.path != link);
         for path in link.ancestors().filter(|path| path.file_name().is_some()) {
             if entries.iter().all(|entry| entry.path != path) {

@@ -46,7 +46,7 @@ pub(super) fn read(
             continue;
         }
         // A digest would help to guess a short secret.
-        if input.size <= budget && !has_secret_name(path) {
+        if input.size <= budget && !Path::new(&name).ancestors().any(has_secret_name) {
             budget -= input.size;
             input.digest = digest_of(path, input.size, changed_ns).map(|it| it.to_string());
         }

@@ -3,8 +3,9 @@
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
+use muster_folders::is_project;
 use muster_folders::outputs::{RunFiles, modification_time};
-use muster_model::observation::{MAX_LISTED, OtherRuns, Output, Writer};
+use muster_model::observation::{MAX_LISTED, OUTSIDE_FOLDER, OtherRuns, Output, Writer};
 use muster_outputs::in_place::{
     Custody, Doubt, Entry, FILE_CLOCK_LAG_NS, Finding, Source, summarize_entries,
 };
@@ -185,7 +186,12 @@ impl<'a> List<'a> {
     fn locate(&self, asked: &Path, name: &Path, ledger: &Ledger) -> io::Result<RunFiles> {
         let live = self.folder.join(name);
         let copy = self.kept.join(Output::place_of(name));
-        let has_later_files = !self.files_since(&live, self.record.ended_ns + 1)?.is_empty();
+        // A directory outside the folder may be a home, of which only the outputs are wanted.
+        let is_place = asked.strip_prefix(".").unwrap_or(asked).starts_with(OUTSIDE_FOLDER);
+        let is_outside = name.is_absolute() && (is_place || !is_plain(asked));
+        let is_only_listed = is_outside && live.is_dir() && (is_place || !is_project(&live));
+        let has_later_files =
+            !is_only_listed && !self.files_since(&live, self.record.ended_ns + 1)?.is_empty();
         let written = self.written_at(name, &live)?;
         let is_intact = |output: &Output| match output.files {
             Some(_) => !has_later_files,
@@ -222,11 +228,26 @@ impl<'a> List<'a> {
         files.header.warning = doubt.map(|doubt| format!("{shown} {doubt}")).unwrap_or_default();
         let largest = written.iter().max_by_key(|it| (it.size, it.modified_ns));
         files.header.written_ns = largest.map_or(0, |it| it.modified_ns);
-        // A directory outside the folder may be a home, of which only the outputs are wanted.
-        let is_outside = name.is_absolute() && !is_plain(asked);
         if source == Source::Copies || is_outside && written.iter().all(|it| it.is_kept) {
+            if is_outside
+                && !is_only_listed
+                && let Some(names) = names_of(&self.unlisted_files(&live)?)
+            {
+                let separator = if files.header.warning.is_empty() { "" } else { "; " };
+                files.header.warning = format!(
+                    "{}{separator}{shown} is copied without {names}, which changed during the run; \
+                     outside its folder, only what Python opens counts as a run's output",
+                    files.header.warning
+                );
+            }
             files.source = Some(copy);
             return Ok(files);
+        }
+        if is_only_listed {
+            return Err(io::Error::other(format!(
+                "not all outputs in {shown} have a copy; name one of its files, or copy all \
+                 outputs with `muster cp job://RUN DIRECTORY`"
+            )));
         }
 
         files.header.has_no_own_files = written.is_empty()
@@ -251,6 +272,14 @@ impl<'a> List<'a> {
         }
         let outputs = self.record.outputs.iter().filter(|output| output.overlaps(name));
         Ok(outputs.map(|it| Output { is_kept: has_copy(&self.kept, it), ..it.clone() }).collect())
+    }
+
+    /// Returns the files below an absolute path that changed during the run, but are no outputs.
+    fn unlisted_files(&self, live: &Path) -> io::Result<Vec<Output>> {
+        let Some(started_ns) = self.record.started_ns else { return Ok(Vec::new()) };
+        let mut files = self.files_since(live, started_ns)?;
+        files.retain(|it| it.modified_ns <= self.record.ended_ns && !self.has(it.path.as_ref()));
+        Ok(files)
     }
 
     /// Whether all files at a path are known to have been there before the run.

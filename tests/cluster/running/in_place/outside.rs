@@ -1,0 +1,63 @@
+//! Copies of what a run has written outside its folder have its own files, and no others.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use muster_tests::has_programs;
+
+use super::{Project, muster};
+
+/// Returns a project whose `out` is a link to `../disk`, and whose run has written a file there
+/// and one in `../models`. Its outputs were fetched to the project itself.
+fn project_after_run() -> Option<Project> {
+    let script = "for path in ['out/last.pt', '../models/net.pt']: open(path, 'w').write('own')";
+    let project = has_programs(&["python3"]).then(|| Project::new("save.py", script))?;
+    for directory in ["../disk", "../models"] {
+        fs::create_dir(project.folder.join(directory)).unwrap();
+    }
+    symlink("../disk", project.folder.join("out")).unwrap();
+    project.write("../models/.private", "");
+    muster(&project, "run --no-install --fetch . -- python3 save.py").ok();
+    Some(project)
+}
+
+#[test]
+fn a_fetch_leaves_the_folder_of_its_run_as_it_is() {
+    let Some(project) = project_after_run() else { return };
+    assert!(project.folder.join("out").is_symlink());
+    assert!(!project.folder.join("outside-folder").exists());
+}
+
+#[test]
+fn a_directory_outside_has_only_the_outputs() {
+    let Some(project) = project_after_run() else { return };
+    let models = project.folder.join("../models").canonicalize().unwrap();
+    let place = format!("outside-folder{}", models.display());
+    for (index, path) in ["../models", &place].into_iter().enumerate() {
+        muster(&project, &format!("cp save:{path} ../copy-{index}")).ok();
+        let copied = fs::read_dir(project.folder.join(format!("../copy-{index}"))).unwrap();
+        assert_eq!(Vec::from_iter(copied.map(|it| it.unwrap().file_name())), ["net.pt"], "{path}");
+    }
+}
+
+#[test]
+fn a_repetition_names_the_links_that_it_leaves_empty() {
+    let Some(project) = project_after_run() else { return };
+    let is_named = |options: &str| {
+        let line = format!("run --from save --dry-run{options}");
+        muster(&project, &line).ok().stderr.contains("out starts empty")
+    };
+    assert!(is_named(""));
+    assert!(!is_named(" --share out"));
+}
+
+#[test]
+fn a_copy_of_a_directory_outside_names_what_native_code_has_written_there() {
+    let Some(project) = project_after_run() else { return };
+    let script =
+        "import os; open('../models/config.json', 'w'); os.system('echo > ../models/net.h5')";
+    project.write("native.py", script);
+    muster(&project, "run --no-install -- python3 native.py").ok();
+    let copied = muster(&project, "cp native:../models ../copy").ok();
+    assert!(copied.stderr.contains("net.h5, which changed during the run"), "{copied:#?}");
+}
