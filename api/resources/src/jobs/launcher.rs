@@ -27,6 +27,15 @@ pub(crate) enum Launcher {
 }
 
 impl Launcher {
+    /// The option that gives its number of processes.
+    fn process_option(self) -> &'static str {
+        match self {
+            Self::Torchrun => "--nproc-per-node",
+            Self::Accelerate => "--num-processes",
+            Self::DeepSpeed => "--num-gpus",
+        }
+    }
+
     /// The name that users know.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
@@ -95,9 +104,6 @@ pub(crate) struct Inspection {
     pub(crate) can_span_nodes: bool,
     node_count: Option<NodeCount>,
 }
-
-/// The options with which torchrun, accelerate and deepspeed get their number of processes.
-const PROCESS_OPTIONS: [&str; 3] = ["--nproc-per-node", "--num-processes", "--num-gpus"];
 
 /// Maximum nesting of wrappers and shells that is followed.
 const MAX_NESTING_DEPTH: usize = 16;
@@ -344,8 +350,7 @@ impl Inspection {
         let backends = values("--rdzv-backend");
 
         self.own_port |= has("--master-port");
-        self.own_processes |=
-            PROCESS_OPTIONS.into_iter().flat_map(values).any(|count| count != "1");
+        self.own_processes |= values(launcher.process_option()).iter().any(|count| *count != "1");
         self.own_rendezvous |= has("--standalone")
             || has("--rdzv-endpoint")
             || has("--rdzv-conf")
