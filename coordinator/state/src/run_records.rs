@@ -126,6 +126,13 @@ pub struct MarkRun {
     pub note: Option<String>,
 }
 
+impl MarkRun {
+    /// Returns the command that sets or removes the mark of a job, and leaves its note.
+    pub fn of(job: &crate::Job, is_marked: bool) -> Self {
+        Self { key: job.key.clone(), uid: job.uid.clone(), is_marked: Some(is_marked), note: None }
+    }
+}
+
 impl State {
     /// Whether a user has marked a run, so that it is not deleted in bulk.
     pub fn is_marked(&self, job: JobId) -> bool {

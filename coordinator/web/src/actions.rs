@@ -72,8 +72,7 @@ async fn perform_on_job(
     let body = if action == "checkpoint" {
         Body::RequestCheckpoint(job.id)
     } else {
-        let (key, uid) = (job.key.clone(), job.uid.clone());
-        Body::MarkRun(Box::new(MarkRun { key, uid, is_marked: Some(action == "mark"), note: None }))
+        Body::MarkRun(Box::new(MarkRun::of(job, action == "mark")))
     };
     let request = context.driver.submit(None, body).await;
     request.map(|_| json!({})).map_err(|error| driver_status(&error))

@@ -27,15 +27,6 @@ pub(crate) enum Launcher {
 }
 
 impl Launcher {
-    /// The option that gives its number of processes.
-    fn process_option(self) -> &'static str {
-        match self {
-            Self::Torchrun => "--nproc-per-node",
-            Self::Accelerate => "--num-processes",
-            Self::DeepSpeed => "--num-gpus",
-        }
-    }
-
     /// The name that users know.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
@@ -97,7 +88,7 @@ pub(crate) struct Inspection {
     pub(crate) own_rendezvous: bool,
     /// Whether the command passes a master port to the launcher.
     pub(crate) own_port: bool,
-    /// Whether the command gives the launcher another number of processes than 1.
+    /// Whether the command is known to give torchrun several processes.
     pub(crate) own_processes: bool,
     pub(crate) single_node: Option<SingleNodeLaunch>,
     /// Whether any of its launches can span nodes. A script may choose between several.
@@ -350,7 +341,9 @@ impl Inspection {
         let backends = values("--rdzv-backend");
 
         self.own_port |= has("--master-port");
-        self.own_processes |= values(launcher.process_option()).iter().any(|count| *count != "1");
+        let is_several = |count: &str| count.parse::<u32>().is_ok_and(|count| count > 1);
+        self.own_processes |= launcher == Launcher::Torchrun
+            && values("--nproc-per-node").into_iter().any(is_several);
         self.own_rendezvous |= has("--standalone")
             || has("--rdzv-endpoint")
             || has("--rdzv-conf")

@@ -261,15 +261,17 @@ impl Call<'_> {
         Ok(reply)
     }
 
-    /// Keeps the run that has made a version from being deleted in bulk, so that it can be repeated.
+    /// Marks the run that has made a version, so that it stays and can be repeated.
     async fn mark_source(&self, state: &State, origin: &VersionOrigin) -> Result<(), DriverError> {
-        let id = origin.job.as_ref().and_then(|job| state.job_by_uid(&Uid(job.uid.clone())));
-        let job = id.and_then(|id| state.job(id)).filter(|job| state.can_keep_run(job));
-        let Some(job) = job.filter(|_| state.meta().level.supports(Feature::RunMarks)) else {
+        if !state.meta().level.supports(Feature::RunMarks) {
             return Ok(());
-        };
-        let (key, uid) = (job.key.clone(), job.uid.clone());
-        let mark = MarkRun { key, uid, is_marked: Some(true), note: None };
+        }
+        let id = origin.job.as_ref().and_then(|job| state.job_by_uid(&Uid(job.uid.clone())));
+        // A run of another namespace may have written the files, and the caller has no say there.
+        let job = id.and_then(|id| state.job(id)).filter(|job| job.key.namespace == self.namespace);
+        let job = job.filter(|job| state.can_keep_run(job));
+        let Some(job) = job else { return Ok(()) };
+        let mark = MarkRun::of(job, true);
         self.api.context.driver.submit(None, Body::MarkRun(Box::new(mark))).await.map(drop)
     }
 

@@ -44,7 +44,7 @@ pub(super) async fn change(
         } else {
             job.key.name.to_string()
         };
-        let caveat = marks::caveat(state, job).filter(|_| is_marked);
+        let caveat = if is_marked { marks::caveat(state, job) } else { None };
         let warnings =
             Vec::from_iter(caveat.map(|caveat| format!("{name} is marked, but {caveat}")));
         Some(wire::MarkRunReply { name, is_marked, note, warnings })

@@ -297,7 +297,7 @@ fn report_step(world: &mut World, id: ReplicaId, step: TrainingStep) {
     let checkpoint = CheckpointId::new(replica.fence.generation, step);
     let saved = Some(Ack { checkpoint, shards: Ok(Shards { count: 1, bytes: 1, digest: 1 }) });
     let training = TrainingReport { step: Some(step), saved, ..TrainingReport::default() };
-    let settings = Some([("step".to_owned(), step.into())].into());
+    let settings = Some([("step".to_owned(), step.0.into())].into());
     let software = muster_model::run_record::Software { settings, ..Default::default() };
     let numbered = Series { points: vec![Point::new(1, f64::NAN)], is_thinned: false };
     let curves = [("loss".into(), ReportedCurve { numbered, ..ReportedCurve::default() })].into();

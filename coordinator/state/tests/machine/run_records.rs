@@ -43,8 +43,7 @@ fn a_mark_keeps_an_archived_run_that_retention_has_already_selected() {
     let unchanged_since = world.state.applied();
 
     for is_marked in [true, false] {
-        let (key, uid) = (stored.key.clone(), stored.uid.clone());
-        let mark = MarkRun { key, uid, is_marked: Some(is_marked), note: Some("paper".into()) };
+        let mark = MarkRun { note: Some("paper".into()), ..MarkRun::of(&stored, is_marked) };
         world.command(Body::MarkRun(Box::new(mark)));
         world.command(Body::Expire(Expire { targets: vec![Owned::Job(job)], unchanged_since }));
         assert_eq!(world.state.job(job).is_some(), is_marked);

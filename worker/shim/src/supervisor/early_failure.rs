@@ -10,11 +10,10 @@ impl Supervisor {
     /// before its first step, or whose processes have never met in the gang's store.
     pub(super) fn explain_default_processes(&mut self, status: &ExitStatus, is_store_unused: bool) {
         let is_first_start = self.launch.spec.fence.generation == Generation(1);
-        let has_exited = matches!(status, ExitStatus::Code(_));
-        let Some(processes) = self.default_processes().filter(|_| is_first_start && has_exited)
-        else {
+        if !is_first_start || !matches!(status, ExitStatus::Code(_)) {
             return;
-        };
+        }
+        let Some(processes) = self.default_processes() else { return };
 
         let has_stepped = self.training.observers.has_seen_step()
             || self.output.curves.as_ref().is_some_and(Recorder::has_seen_step);

@@ -24,7 +24,7 @@ pub(super) struct EnvPlan<'p> {
     /// How many GPUs the command is given.
     pub(super) gpus: u64,
     pub(super) nproc: &'p Nproc,
-    /// Whether the command gives its launcher several processes, whatever `nproc` is.
+    /// Whether the command gives torchrun several processes, whatever `nproc` is.
     pub(super) overrides_nproc: bool,
     pub(super) elastic: Option<&'p Elastic<'p>>,
     pub(super) backoff_limit: Option<u32>,

@@ -37,7 +37,12 @@ fn to_wire(object: &Value) -> api::Object {
         priority: Some(10),
         ..Default::default()
     });
-    api::Object { r#ref: Some(reference), json: object.to_string().into(), summary, is_marked: false }
+    api::Object {
+        r#ref: Some(reference),
+        json: object.to_string().into(),
+        summary,
+        is_marked: false,
+    }
 }
 
 /// Formats a table, with a placeholder in the cells that depend on the current time.
