@@ -90,8 +90,7 @@ struct Facts {
     /// Whether the run is known to have run outside the image that its manifest names.
     is_image_unused: bool,
     left_out: LeftOut,
-    /// The outputs of runs in its directory, if its code may include them because no node has sorted
-    /// them out.
+    /// The outputs of runs in its directory, if no node has left them out of its code.
     written_by_runs: BTreeSet<PathBuf>,
     /// The directory that a job was submitted from.
     directory: Option<String>,

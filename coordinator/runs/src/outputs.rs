@@ -10,7 +10,7 @@ use muster_model::observation::{OtherRuns, Output};
 use muster_model::{JobId, Rank, ReplicaId};
 pub use muster_outputs::in_place::{Custody, Entry};
 use muster_sessions::AgentCalls;
-use muster_state::{NodePhase, State};
+use muster_state::{Feature, Node, NodePhase, State};
 
 /// How long a node may take to examine the files.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,23 +18,27 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns the list of a run as its node has it now, or else [`as_reported`].
 pub async fn current(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Vec<Entry> {
     let reported = as_reported(state, job);
-    if reported.is_empty() || state.ended_run(job).is_none() || !has_node(state, job) {
+    if reported.is_empty() || state.ended_run(job).is_none() {
         return reported;
     }
+    let Some(node) = reachable_node(state, job) else { return reported };
     let Ok(nodes) = agents.nodes_with_outputs(state, job, Some(Rank(0)), OtherRuns::Refused) else {
         return reported;
     };
     match tokio::time::timeout(ANSWER_TIMEOUT, nodes.written()).await {
         Ok(Ok(entries)) => entries,
         // An agent of 0.6 does not know the question.
-        Ok(Err(_)) | Err(_) => reported,
+        Ok(Err(_)) if !node.supports(Feature::SharedOutputs) => reported,
+        Ok(Err(_)) | Err(_) => {
+            reported.into_iter().map(|it| Entry { custody: Custody::Unknown, ..it }).collect()
+        }
     }
 }
 
 /// Returns the list of a run as it was at its end.
 pub fn as_reported(state: &State, job: JobId) -> Vec<Entry> {
     let outputs = state.observation(job).and_then(|observation| observation.outputs);
-    let has_node = has_node(state, job);
+    let has_node = reachable_node(state, job).is_some();
     let entry = |output: Output| {
         let custody = if output.is_kept && has_node { Custody::Kept } else { Custody::Unknown };
         Entry { output, custody }
@@ -42,10 +46,10 @@ pub fn as_reported(state: &State, job: JobId) -> Vec<Entry> {
     outputs.into_iter().flatten().map(entry).collect()
 }
 
-/// Whether the node with a run's copies is in the cluster, and can be reached.
-fn has_node(state: &State, id: JobId) -> bool {
+/// Returns the node with a run's copies, if it is in the cluster and can be reached.
+fn reachable_node(state: &State, id: JobId) -> Option<&Node> {
     let first = state.replica(ReplicaId { job: id, rank: Rank(0) });
     let node = state.job(id).zip(first).map(|(job, first)| state.node_with_logs(job, first.node));
     let node = node.and_then(|node| state.node(node));
-    node.is_some_and(|node| !matches!(node.phase, NodePhase::Unreachable { .. }))
+    node.filter(|node| !matches!(node.phase, NodePhase::Unreachable { .. }))
 }

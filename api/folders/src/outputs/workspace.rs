@@ -312,10 +312,10 @@ impl Selection<'_> {
     /// # Errors
     /// If there is none.
     pub fn open(&self, location: &Location) -> io::Result<File> {
-        let location = self.stored(location);
+        let stored = self.stored(location);
         let (base, inside) = match self.in_place.get(&location.path) {
             Some(source) if location.area == Area::Folder => (source.as_path(), Path::new("")),
-            _ => (self.base(location.area)?, location.path.as_path()),
+            _ => (self.base(stored.area)?, stored.path.as_path()),
         };
         let (directory, path) = match (base.parent(), base.file_name()) {
             (Some(parent), Some(name)) if inside.as_os_str().is_empty() => {

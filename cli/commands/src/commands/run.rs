@@ -105,7 +105,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         script::hide_routine(global, args)?;
     }
     let (training, in_place) = Box::pin(script::prepare(&client, global, args)).await?;
-    outputs::warn_of_foreign_mounts(&client, &global.namespace, &args.program.volume).await;
+    outputs::check_mounts(&client, &global.namespace, &args.program.volume).await?;
     let parallel_trials = search.as_ref().map_or(1, SearchSpec::parallel_trials);
     if args.resume.is_none()
         && !args.program.pty

@@ -143,12 +143,20 @@ pub(crate) async fn known(client: &Client, job: &api::Ref) -> Known {
     }
 }
 
-/// Warns if `path` has files that the job has not written. Whatever reads them reports any error.
-pub(crate) async fn warn_of_foreign_files(client: &Client, job: &api::Ref, path: &Path) {
+/// Warns if `path` has files that the job has not written. Whatever reads them reports other errors.
+///
+/// # Errors
+/// As [`written::check_unchanged`].
+pub(crate) async fn check_own_files(
+    client: &Client,
+    job: &api::Ref,
+    name: &str,
+    path: &Path,
+) -> Result<(), Failure> {
+    if written::check_unchanged(client, job, name, path).await? {
+        return Ok(());
+    }
     let warning = async {
-        if written::warn_of_changed(client, job, path).await {
-            return None;
-        }
         let outputs = Outputs::find(client, job, "").await.ok()??;
         match outputs.nodes.list_path(path).await {
             Ok(listing) if listing.has_no_own_files || !listing.other_runs.is_empty() => {
@@ -168,19 +176,25 @@ pub(crate) async fn warn_of_foreign_files(client: &Client, job: &api::Ref, path:
     if let Ok(Some(warning)) = Spinner::show_during(&message, warning).await {
         print_message(format!("warning: {warning}"));
     }
+    Ok(())
 }
 
-/// Like [`warn_of_foreign_files`], for the runs that the values of `--volume` mount.
-pub(crate) async fn warn_of_foreign_mounts(client: &Client, namespace: &str, volumes: &[String]) {
+/// Like [`check_own_files`], for the runs that the values of `--volume` mount.
+pub(crate) async fn check_mounts(
+    client: &Client,
+    namespace: &str,
+    volumes: &[String],
+) -> Result<(), Failure> {
     for volume in volumes {
         let Some((address, _target)) = volume.rsplit_once(':') else { continue };
         let Ok(StorageUri::JobFile { job, path }) = StorageUri::parse(address) else { continue };
         let job = api::Ref { namespace: namespace.into(), name: job.into(), ..api::Ref::default() };
         // The whole of a workspace always has submitted files.
         if !path.is_empty() {
-            Box::pin(warn_of_foreign_files(client, &job, Path::new(path))).await;
+            Box::pin(check_own_files(client, &job, &job.name, Path::new(path))).await?;
         }
     }
+    Ok(())
 }
 
 /// Names the files that the deletion of a job takes along.

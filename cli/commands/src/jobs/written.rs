@@ -1,18 +1,23 @@
 //! Warns about the files that runs have written in the user's folders, and about their copies.
 
 use std::path::Path;
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use muster_client::{Client, api};
+use muster_model::{ErrorCode, RunNumber};
 use muster_runs::Description;
 use muster_runs::outputs::{Custody, Entry};
 
 use crate::cluster::folder::first_names;
+use crate::exit::Failure;
 use crate::json::decode;
-use crate::output::{counted, print_message, printable};
+use crate::output::{Spinner, counted, print_message, printable};
 
 /// How many runs are examined at once.
 const MAX_IN_FLIGHT: usize = 16;
+/// How long a command examines runs, only to warn of their copies.
+const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many runs a warning names.
 const MAX_RUNS_SHOWN: usize = 20;
 
@@ -47,8 +52,15 @@ pub(crate) async fn warn_of_only_copies(
         let names = only_copies(&list(client, &job).await?)?;
         Some(format!("  {} in {}: {names}", job.name, job.namespace))
     };
-    let lines = stream::iter(jobs).map(examine).buffered(MAX_IN_FLIGHT).collect::<Vec<_>>();
-    let mut lines = Vec::from_iter(Box::pin(lines).await.into_iter().flatten());
+    let count = jobs.len();
+    let results = stream::iter(jobs).map(examine).buffered(MAX_IN_FLIGHT);
+    let results = results.take_until(tokio::time::sleep(EXAMINATION_TIMEOUT)).collect::<Vec<_>>();
+    let results = Spinner::show_during("examining the outputs of runs", Box::pin(results)).await;
+    if results.len() < count {
+        let runs = counted(count - results.len(), "run");
+        print_message(format!("warning: there was no time to look for the only copies of {runs}"));
+    }
+    let mut lines = Vec::from_iter(results.into_iter().flatten());
     if lines.is_empty() {
         return false;
     }
@@ -61,19 +73,28 @@ pub(crate) async fn warn_of_only_copies(
 }
 
 /// Warns if a run's path is mounted or served, and the folder no longer has the run's version of
-/// it. Returns whether it has warned.
-pub(crate) async fn warn_of_changed(client: &Client, job: &api::Ref, path: &Path) -> bool {
-    let Some(entries) = list(client, job).await else { return false };
-    let inside = path.strip_prefix(".").unwrap_or(path);
-    let is_changed = |entry: &Entry| {
-        matches!(entry.custody, Custody::OnlyCopy | Custody::Lost) && entry.output.overlaps(inside)
-    };
-    let Some(names) = names(&entries, is_changed) else { return false };
-    print_message(format!(
-        "warning: {names} changed after {0} had ended, and is read as it is now; `muster model add \
-         NAME job://{0}/{1}` takes the run's own copy, if there is one",
-        job.name,
+/// it. Returns whether it has warned. `name` is how the user has named the run.
+///
+/// # Errors
+/// If that name has a number, and none of the run's files are left there.
+pub(crate) async fn check_unchanged(
+    client: &Client,
+    job: &api::Ref,
+    name: &str,
+    path: &Path,
+) -> Result<bool, Failure> {
+    let Some(mut entries) = list(client, job).await else { return Ok(false) };
+    entries.retain(|entry| entry.output.overlaps(path.strip_prefix(".").unwrap_or(path)));
+    let is_changed = |entry: &Entry| matches!(entry.custody, Custody::OnlyCopy | Custody::Lost);
+    let Some(names) = names(&entries, is_changed) else { return Ok(false) };
+    let message = format!(
+        "{names} changed after {name} had ended, and a mount or a service reads the folder itself; \
+         `muster model add NAME job://{name}/{}` takes the run's own copy, if there is one",
         path.display()
-    ));
-    true
+    );
+    if RunNumber::split(name).1.is_some() && entries.iter().all(is_changed) {
+        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+    }
+    print_message(format!("warning: {message}"));
+    Ok(true)
 }

@@ -73,12 +73,8 @@ fn all_readers_give_a_run_its_own_model_behind_a_link_or_a_share() {
         let file = path.rsplit('/').next().unwrap();
         assert_eq!(fetch(&project, &format!("model://{name}-net@1/{file}")).unwrap(), "good");
 
-        let all = muster(&project, &format!("cp job://{name}@1 ../{name}")).ok();
-        if options.is_empty() {
-            assert_eq!(read(&project, &format!("../{name}/{path}")).unwrap(), "good");
-        } else {
-            assert!(all.stderr.contains(&format!("has also written {path}")), "{all:#?}");
-        }
+        muster(&project, &format!("cp job://{name}@1 ../{name}")).ok();
+        assert_eq!(read(&project, &format!("../{name}/{path}")).unwrap(), "good");
         let mount = format!("run --no-install --volume job://{name}@1/{path}:/in -- true");
         assert_eq!(muster(&project, &mount).code, 3, "{name}");
     }
@@ -109,6 +105,17 @@ fn files_outside_the_folder_are_kept_unless_they_may_be_secret() {
 }
 
 #[test]
+fn what_native_code_writes_beside_a_file_outside_the_folder_is_kept() {
+    let Some(project) = project_with_link() else { return };
+    fs::create_dir(project.folder.join("../models")).unwrap();
+    project.write("fit.sh", "python3 save.py $1 ../models/config; printf $1 > ../models/weights");
+    for weights in ["first", "second"] {
+        run(&project, "", &format!("sh fit.sh {weights}"));
+    }
+    assert_eq!(fetch(&project, "fit@1:../models/weights").unwrap(), "first");
+}
+
+#[test]
 fn a_file_that_changed_after_a_run_is_not_its_own() {
     let Some(project) = project_with_link() else { return };
     run(&project, "--name first", "python3 save.py first model.pt");
@@ -135,6 +142,8 @@ fn a_file_that_changed_after_a_run_is_not_its_own() {
     project.write("model.pt", "by hand");
     let mounted = run(&project, "-d --volume job://first/model.pt:/in", "true");
     assert!(mounted.contains("model.pt changed after first had ended"), "{mounted}");
+    let numbered = muster(&project, "run --no-install --volume job://first@1/model.pt:/in -- true");
+    assert_eq!(numbered.code, 3, "{numbered:#?}");
 }
 
 #[test]

@@ -54,8 +54,10 @@ fn a_repetition_names_the_links_that_it_leaves_empty() {
 #[test]
 fn a_copy_of_a_directory_outside_names_what_native_code_has_written_there() {
     let Some(project) = project_after_run() else { return };
+    // Only the files beside the one that Python opens are outputs.
+    fs::create_dir(project.folder.join("../models/deep")).unwrap();
     let script =
-        "import os; open('../models/config.json', 'w'); os.system('echo > ../models/net.h5')";
+        "import os; open('../models/config.json', 'w'); os.system('echo > ../models/deep/net.h5')";
     project.write("native.py", script);
     muster(&project, "run --no-install -- python3 native.py").ok();
     let copied = muster(&project, "cp native:../models ../copy").ok();

@@ -153,7 +153,7 @@ pub trait Runtime: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Finds the files that a run has written at a path, or else all of a run in place. Blocks.
+    /// Finds the files that a run has written at a path, or else all in the user's folders. Blocks.
     ///
     /// # Errors
     /// When neither its folder nor the node's copies have them.

@@ -17,7 +17,6 @@ use super::archives::{self, Archives};
 use super::progress::Counter;
 use crate::exit::Failure;
 use crate::jobs::outputs::{Outputs, failure};
-use crate::jobs::written;
 use crate::output::{counted, print_message};
 
 /// Checks before a run that the directory of `--fetch` can be created and written.
@@ -137,15 +136,6 @@ pub(super) async fn download_outputs(
             "{} had a private /tmp; the files that it left there are in {}",
             job.name,
             to.join(TMP_FOLDER).display()
-        ));
-    }
-    if outputs.nodes.has_copies
-        && let Some(entries) = written::list(client, job).await
-        && let Some(names) = written::names(&entries, |_| true)
-    {
-        print_message(format!(
-            "{0} has also written {names} outside its workspace; `muster cp {0}:PATH` copies that",
-            job.name
         ));
     }
     Ok((Some(Copied { files: downloaded.files, bytes: downloaded.bytes }), coverage))

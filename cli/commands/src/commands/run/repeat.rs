@@ -207,7 +207,7 @@ async fn workspace(
         let path = record.left_out.seen_from_directory(link);
         print_message(printable(&format!(
             "{0} starts empty, because {1} has written through this link; `--share {0}` gives the \
-             original",
+             original. If the program names the link's target instead, it overwrites your files",
             path.display(),
             record.name
         )));

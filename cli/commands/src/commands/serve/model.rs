@@ -155,11 +155,11 @@ impl Model {
         }
 
         if let Self::Address(uri) = self
-            && let Ok(StorageUri::JobFile { job, path }) = StorageUri::parse(uri)
-            && let Some(job) = Box::pin(find_job(client, global, job)).await
+            && let Ok(StorageUri::JobFile { job: name, path }) = StorageUri::parse(uri)
+            && let Some(job) = Box::pin(find_job(client, global, name)).await
         {
             let path = if path.is_empty() { "." } else { path };
-            Box::pin(outputs::warn_of_foreign_files(client, &job, Path::new(path))).await;
+            Box::pin(outputs::check_own_files(client, &job, name, Path::new(path))).await?;
         }
         self.version(client, global).await.map(drop)
     }

@@ -143,6 +143,8 @@ struct Plan {
     /// The folder, and the targets of its links.
     places: Vec<PathBuf>,
     rights: Option<Confinement>,
+    /// Identifies the boot in which the copy began.
+    boot: Option<String>,
     outputs: Vec<Output>,
 }
 
@@ -167,6 +169,7 @@ pub(super) fn prepare(shared: &Arc<Shared>, run: &Run, outputs: &[Output]) -> Co
         folder: run.places.folder.clone(),
         places: run.places.all(),
         rights: run.rights.clone(),
+        boot: boot(),
         outputs: outputs.iter().filter(|output| output.is_kept).cloned().collect(),
     };
     let store = || {
@@ -197,6 +200,10 @@ pub(super) fn resume(shared: &Arc<Shared>) -> io::Result<()> {
         drop(Copies::new(shared, plan).start());
     }
     Ok(())
+}
+
+fn boot() -> Option<String> {
+    muster_disk::boot_id().ok()
 }
 
 fn plans(data: &DataDirectory) -> PathBuf {
@@ -306,8 +313,8 @@ impl Copies {
     fn stage(&self, output: &Output, target: &Path, earlier: &Path) -> io::Result<()> {
         let is_whole = |path: &Path| is_version(path, output.size, output.modified_ns);
         let source = self.plan.folder.join(&output.path);
-        // After a power cut, the original is more reliable than a copy that was never synced.
-        if is_whole(target) && !is_whole(&source) {
+        // After a power cut, a copy that was never synced may have its size and lack its content.
+        if is_whole(target) && self.plan.boot.is_some() && self.plan.boot == boot() {
             return Ok(());
         }
         fs::create_dir_all(target.parent().unwrap_or(target))?;

@@ -35,7 +35,6 @@ pub(crate) fn find_files(
     };
     let rights = run.folder.rights.as_ref();
     match path {
-        None if is_private => Ok(RunFiles::default()),
         None => access_files(rights, || list.all_files()),
         Some(path) => match access_files(rights, || list.name_of(path))? {
             None => Ok(RunFiles::default()),
@@ -127,6 +126,9 @@ impl<'a> List<'a> {
         let mut doubtful = Vec::new();
         for Entry { output, custody } in self.entries(false) {
             let place = Output::place_of(output.path.as_ref());
+            if self.has_private_file(&place) {
+                continue;
+            }
             let original = self.folder.join(&output.path);
             // A copy cannot change during the transfer, but may lack what another replica added.
             let is_last = self.record.has_one_replica || custody == Custody::OnlyCopy;
@@ -151,6 +153,13 @@ impl<'a> List<'a> {
         ];
         files.header.warning = Vec::from_iter(warnings.into_iter().flatten()).join("; ");
         files
+    }
+
+    /// Whether a private workspace has a file of its own at a path, which is then listed there.
+    fn has_private_file(&self, place: &Path) -> bool {
+        let workspace = &self.run.folder.path;
+        let found = workspace.join(place).canonicalize();
+        self.run.folder.sent.is_some() && found.is_ok_and(|it| it.starts_with(resolve(workspace)))
     }
 
     fn has(&self, name: &Path) -> bool {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::code::Sources;
 use super::copies;
 use super::ledger::Ledger;
-use super::places::Places;
+use super::places::{Places, resolve};
 use super::searching::Candidates;
 use super::{Found, Run, Shared};
 use crate::runtime::process::set_aside::some_names;
@@ -41,7 +41,8 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Drops the names that could lead out of a copy, because the job can write to its logs. Blocks.
+    /// Reads the record without the names that could lead out of a copy, because the job can write
+    /// to its logs. Blocks.
     pub(super) fn read(logs: &Path) -> io::Result<Option<Self>> {
         let Some(mut record): Option<Self> = record::read(logs, RECORD_FILE)? else {
             return Ok(None);
@@ -117,6 +118,10 @@ fn find(
         earlier
             .retain(|it| folder.join(&it.path).exists() || run.missing_at_start.contains(&it.path));
         let places = run.places.updated();
+        // The job can write to the record of its earlier generations.
+        earlier.retain(|it| {
+            it.files.is_some() || places.may_be_output(&resolve(&folder.join(&it.path)))
+        });
         let found = Candidates::find(shared, &places, journal, run.started_ns - FILE_CLOCK_LAG_NS);
         found.map(|found| (places, found))
     })??;

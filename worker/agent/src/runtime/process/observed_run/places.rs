@@ -5,10 +5,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsStr;
 use std::fs;
+use std::io::ErrorKind::{NotFound, PermissionDenied};
 use std::path::{Component, Path, PathBuf};
 
 use muster_folders::{has_secret_name, is_daemon_data, is_home, is_project};
 use muster_outputs::Class;
+use tracing::warn;
 
 /// How many entries of a workspace are examined for links. What a run writes through a link that is
 /// not found gets an absolute name.
@@ -46,8 +48,16 @@ impl Places {
                 links.extend(path.strip_prefix(workspace).ok().map(Path::to_owned).zip(target));
                 continue;
             }
-            // A directory that the job cannot read has none of its outputs.
-            for entry in fs::read_dir(path).into_iter().flatten().flatten().take(entries_left) {
+            let entries = match fs::read_dir(&path) {
+                Ok(entries) => entries,
+                // A directory that the job cannot read has none of its outputs.
+                Err(error) if matches!(error.kind(), NotFound | PermissionDenied) => continue,
+                Err(error) => {
+                    warn!(path = %path.display(), %error, "cannot search a folder for links");
+                    continue;
+                }
+            };
+            for entry in entries.flatten().take(entries_left) {
                 entries_left -= 1;
                 match entry.file_type() {
                     _ if is_hidden(&entry.file_name()) => {}
@@ -117,8 +127,12 @@ impl Places {
     /// Whether a path without links may be an output. The job chooses the paths in its journal and
     /// its links, so this keeps what is private out of copies that others may read.
     pub(super) fn may_be_output(&self, path: &Path) -> bool {
+        let is_of_home = |part: &Path| {
+            part.file_name().is_some_and(is_hidden) && part.parent().is_some_and(is_home)
+        };
         if let Ok(inside) = path.strip_prefix(&self.folder) {
-            return is_output(&self.folder, inside);
+            let mut parts = path.ancestors().take_while(|part| *part != self.folder);
+            return is_output(&self.folder, inside) && !parts.any(is_of_home);
         }
         let is_temporary = |top: &&str| {
             let first: PathBuf = path.iter().take(Path::new(top).iter().count() + 1).collect();
@@ -128,12 +142,12 @@ impl Places {
             return false;
         }
         path.ancestors().all(|part| {
-            let (Some(parent), Some(name)) = (part.parent(), part.file_name()) else { return true };
+            let Some(name) = part.file_name() else { return true };
             let is_of_tool = name == ".git" || name.as_encoded_bytes().ends_with(b"cache");
             let is_excluded = || {
                 is_of_tool || has_secret_name(part) || is_cache(part) || is_daemon_data(part, false)
             };
-            !(is_hidden(name) && is_home(parent) || !self.folder.starts_with(part) && is_excluded())
+            !(is_of_home(part) || !self.folder.starts_with(part) && is_excluded())
         })
     }
 }
@@ -232,6 +246,9 @@ mod tests {
             assert_eq!(places.may_be_output(&top.join(path)), expected, "{path}");
         }
         let home = std::env::home_dir().unwrap().canonicalize().unwrap();
-        assert!(!places.may_be_output(&home.join(".config/tool/settings")));
+        let above_home = Places { folder: "/".into(), copy: None, links: BTreeMap::new() };
+        for places in [places, above_home] {
+            assert!(!places.may_be_output(&home.join(".config/tool/settings")));
+        }
     }
 }

@@ -11,7 +11,7 @@ use muster_folders::{is_data_directory, is_project};
 use muster_outputs::in_place::Journal;
 
 use super::Shared;
-use super::places::{Places, resolve};
+use super::places::{Places, are_nested, resolve};
 use crate::runtime::process::set_aside::written::{DATA_SET_ENTRIES, Found, Search};
 
 /// The limit for the entries of the run's folder. A search delays the end of the run.
@@ -85,6 +85,19 @@ impl Candidates {
             list.push(directory.to_owned());
         }
 
+        // Elsewhere, deeper directories and those around the project may belong to other work.
+        let distant = opened.iter().filter(|path| !places.contains(path));
+        let parents = BTreeSet::from_iter(distant.filter_map(|path| path.parent()));
+        let parents = parents.into_iter().filter(|it| !are_nested(it, &places.folder));
+        for (index, parent) in parents.enumerate() {
+            if index < MAX_DIRECTORIES && !has_more_entries(parent, MAX_SEARCHED_ELSEWHERE) {
+                // A search always reads its first directory whole.
+                found.search(shared, parent, since_ns, 1)?;
+            } else {
+                found.unfinished.push(parent.to_owned());
+            }
+        }
+
         // A large directory behind a link is a data set, unless the run has written there.
         let is_written = |root: &Path| found.files.iter().any(|path| path.starts_with(root));
         partly_searched.retain(|root| *root == places.folder || is_written(root));
@@ -116,7 +129,11 @@ impl Candidates {
 fn is_data_set(directory: &Path, since_ns: i64) -> bool {
     let modified = fs::metadata(directory).and_then(|found| found.modified());
     modified.is_ok_and(|time| time < system_time(since_ns))
-        && fs::read_dir(directory).is_ok_and(|mut entries| entries.nth(DATA_SET_ENTRIES).is_some())
+        && has_more_entries(directory, DATA_SET_ENTRIES)
+}
+
+fn has_more_entries(directory: &Path, count: usize) -> bool {
+    fs::read_dir(directory).is_ok_and(|mut entries| entries.nth(count).is_some())
 }
 
 fn system_time(time_ns: i64) -> SystemTime {
