@@ -16,7 +16,7 @@ pub enum SharedDirectory {
     #[error(
         "{0} had this path in a shared directory, where later runs may have replaced its files; \
          read them there, or use checkpoint://{0}. `muster describe {0}` lists the files that it \
-         is known to have written"
+         is known to have written; `muster cp` and `muster model add` take those by these names"
     )]
     MayBeReplaced(JobName),
     #[error(

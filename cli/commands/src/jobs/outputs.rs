@@ -143,7 +143,7 @@ pub(crate) async fn known(client: &Client, job: &api::Ref) -> Known {
     }
 }
 
-/// Warns if `path` has files that the job has not written. Whatever reads them reports other errors.
+/// Warns if `path` has files that the job has not written. Their reader reports other errors.
 ///
 /// # Errors
 /// As [`written::check_unchanged`].
