@@ -13,7 +13,7 @@ pub(crate) const PYTEST: &str = "pytest -q -p no:cacheprovider";
 const CARGO_DENY: &str = "cargo-deny=0.19.0";
 const NODE_PACKAGES: [&str; 2] = ["oxlint@1.99.0", "typescript@5.9.3"];
 const TSC_OPTIONS: &str = "--allowJs --checkJs --noEmit --target es2022 --module es2022 \
-    --moduleResolution bundler --lib es2023,dom,dom.iterable --pretty false";
+    --moduleResolution bundler --lib es2024,dom,dom.iterable --pretty false";
 
 /// A virtual environment with pinned packages. Paths are relative to the workspace.
 struct PythonTools {

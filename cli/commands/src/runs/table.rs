@@ -173,7 +173,7 @@ fn sort_by(runs: &mut Vec<Run>, column: &str) -> Result<(), Failure> {
 
 fn sort_key(run: &Run, name: &str) -> Option<(f64, String)> {
     let record = &run.record;
-    let settings = record.settings.iter();
+    let settings = record.settings.iter().filter(|(_, value)| !value.is_null());
     let text = if let Some(metric) = record.metrics.get(name) {
         metric.0.to_string()
     } else if let Some((_, value)) = settings.clone().find(|(it, _)| is_same_name(it, name)) {
@@ -443,6 +443,9 @@ mod tests {
             sort_by(&mut runs, column).unwrap();
             assert_eq!(names(&runs), expected);
         }
+        runs[0].record.settings.insert("params.json:lr".into(), Value::Null);
+        sort_by(&mut runs, "-lr").unwrap();
+        assert_eq!(names(&runs), ["a", "b", "c"]);
         assert!(sort_by(&mut runs, "typo").is_err());
     }
 

@@ -163,15 +163,15 @@ async fn earlier_runs(
     Ok(jobs.filter(|(job, _)| runs::is_earlier_run(job)).collect())
 }
 
-/// Names the files in the user's folders of which a run's node has copies. They do not keep the run.
-async fn warn_of_copies(client: &Client, job: &api::Ref) {
+/// Names the files of which a run's node has copies. They do not keep the run.
+async fn warn_of_copies(client: &Client, job: &api::Ref, is_dry_run: bool) {
     let Some(entries) = written::list(client, job).await else { return };
-    let name = &job.name;
+    let fate = format!("{} deleted with {}", if is_dry_run { "would be" } else { "are" }, job.name);
     if let Some(paths) = written::only_copies(&entries) {
-        print_message(format!("warning: the only copies of {paths} are deleted with {name}"));
+        print_message(format!("warning: the only copies of {paths} {fate}"));
     }
     if let Some(paths) = written::names(&entries, |entry| entry.custody == Custody::Kept) {
-        print_message(format!("warning: the copies of {paths} are deleted with {name}"));
+        print_message(format!("warning: the copies of {paths} {fate}"));
     }
 }
 
@@ -187,7 +187,7 @@ async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Outcome,
     } else if let Some(outcome) = check_outputs(client, job).await {
         return Ok(outcome);
     } else {
-        warn_of_copies(client, job).await;
+        warn_of_copies(client, job, args.dry_run).await;
     }
     if args.dry_run {
         return Ok(Outcome::WouldBeDeleted);
