@@ -41,6 +41,7 @@ fn earlier_runs_are_read_resumed_and_pruned() {
     run(&cluster, "cp job://train@1 ../first");
     assert_eq!(cluster.shell("cat ../first/model-?").ok().stdout, "33");
     run(&cluster, "model add net train@1");
+    run(&cluster, "mark train@1 --remove");
     run(&cluster, "cp net@1 ../net");
     assert_eq!(cluster.read("../net/1"), "3");
     let mounted = "run --rm --image busybox --volume job://train@2:/in -- cat /in/model-1";
