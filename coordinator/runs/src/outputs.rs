@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_model::observation::{OtherRuns, Output};
-use muster_model::{JobId, Rank, ReplicaId};
+use muster_model::{JobId, Rank};
 pub use muster_outputs::in_place::{Custody, Entry};
 use muster_sessions::AgentCalls;
 use muster_state::{Feature, Node, NodePhase, State};
@@ -22,7 +22,7 @@ pub async fn current(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Vec
         return reported;
     }
     let Some(node) = reachable_node(state, job) else { return reported };
-    let Ok(nodes) = agents.nodes_with_outputs(state, job, Some(Rank(0)), OtherRuns::Refused) else {
+    let Ok(nodes) = agents.nodes_with_outputs(state, job, None, OtherRuns::Refused) else {
         return reported;
     };
     match tokio::time::timeout(ANSWER_TIMEOUT, nodes.written()).await {
@@ -48,8 +48,9 @@ pub fn as_reported(state: &State, job: JobId) -> Vec<Entry> {
 
 /// Returns the node with a run's copies, if it is in the cluster and can be reached.
 fn reachable_node(state: &State, id: JobId) -> Option<&Node> {
-    let first = state.replica(ReplicaId { job: id, rank: Rank(0) });
-    let node = state.job(id).zip(first).map(|(job, first)| state.node_with_logs(job, first.node));
-    let node = node.and_then(|node| state.node(node));
+    // A suspended job has no replicas. The first holder has the lowest rank of the last generation.
+    let holders = state.holders_of_outputs(id)?;
+    let first = holders.nodes.first().filter(|holder| holder.rank == Rank(0))?;
+    let node = state.node(state.node_with_logs(state.job(id)?, first.node));
     node.filter(|node| !matches!(node.phase, NodePhase::Unreachable { .. }))
 }

@@ -86,6 +86,19 @@ fn all_readers_give_a_run_its_own_model_behind_a_link_or_a_share() {
 }
 
 #[test]
+fn the_only_copy_of_a_suspended_run_is_known() {
+    let Some(project) = project_with_link() else { return };
+    project.write("wait.sh", "printf $1 > out/last.pt; echo saved; sleep $2");
+    run(&project, "--detach --name fit", "sh wait.sh first 999");
+    project.instance.wait_for_logs("fit", "saved", 1);
+    muster(&project, "suspend fit").ok();
+    until("its copy is kept", || (wrote(&project, "fit") == ["out/last.pt kept"]).then_some(()));
+
+    run(&project, "--name other", "sh wait.sh second 0");
+    assert_eq!(wrote(&project, "fit"), ["out/last.pt onlyCopy"]);
+}
+
+#[test]
 fn files_outside_the_folder_are_kept_unless_they_may_be_secret() {
     let Some(project) = project_with_link() else { return };
     fs::create_dir(project.folder.join("../models")).unwrap();
