@@ -12,6 +12,7 @@ import os
 import signal
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -94,9 +95,12 @@ def fork_cannot_use_cuda() -> bool:
 
 
 def holds_device_file() -> bool:
-    # Unlike `resolve`, this does not look at the target. The listing's own descriptor is closed.
-    links = [link for link in Path("/proc/self/fd").iterdir() if link.is_symlink()]
-    return any(os.readlink(link) == "/dev/nvidiactl" for link in links)
+    for link in Path("/proc/self/fd").iterdir():
+        # The descriptor may have been closed since it was listed.
+        with suppress(OSError):
+            if os.readlink(link) == "/dev/nvidiactl":
+                return True
+    return False
 
 
 def has_one_context() -> bool:
@@ -138,10 +142,16 @@ def train_with_workers(model: Any, optimizer: Any) -> None:
 
 
 def deadlock(model: Any) -> None:
-    """Rank 0 makes a collective too many. The command finds the two lines by their comments."""
+    """Each rank waits in another group. The command finds the two lines by their comments."""
+    # Within one group, NCCL may complete a collective although its sizes do not match.
+    other = dist.new_group()
+    connected = torch.ones(1, device="cuda")
+    dist.all_reduce(connected, group=other)
+    connected.item()
+
     loss = model(torch.randn(8, 8, device="cuda")).square().mean()
     if RANK == 0:
-        dist.all_reduce(loss.detach())  # rank 0 waits here
+        dist.all_reduce(loss.detach(), group=other)  # rank 0 waits here
     else:
         loss.backward()  # rank 1 waits here
     loss.item()

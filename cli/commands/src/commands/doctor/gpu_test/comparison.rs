@@ -118,7 +118,7 @@ fn unreported(run: &Run) -> Outcome {
 fn deadlock(run: &Run) -> Outcome {
     match (&run.findings[..], &run.ending) {
         ([], Ending::Interrupted) => NOT_REACHED,
-        ([], Ending::Succeeded) => different("NCCL completed the mismatched collectives"),
+        ([], Ending::Succeeded) => different("NCCL completed collectives that a rank never called"),
         ([], Ending::Failed(_)) => different("the job failed instead; the report has its output"),
         ([], Ending::Stuck) => different("there was no finding"),
         ([only], _) if only.kind == FindingKind::Deadlock => {
