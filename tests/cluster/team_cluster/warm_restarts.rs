@@ -64,7 +64,9 @@ fn check_warm_restart(command: &str) {
     });
     for start in restarted {
         assert!(start.is_warm, "{start:?}\n{}", run(&cluster, "describe train").stdout);
-        assert_eq!(start.modules, victim.modules);
+        // Only the first replica has the hooks that record settings.
+        let before = cold.iter().find(|before| before.node == start.node).unwrap();
+        assert_eq!(start.modules, before.modules);
     }
 }
 
