@@ -14,6 +14,8 @@ use muster_model::{
 use muster_state::{Job, State};
 use serde_json::Value;
 
+use crate::configuration::RESUME_FROM_VARIABLE;
+
 /// Paths below these are no inputs of a program.
 const SYSTEM_FOLDERS: [&str; 5] = ["/bin", "/dev", "/proc", "/sys", "/usr"];
 
@@ -146,7 +148,7 @@ impl Inputs<'_> {
                 self.add_object(source);
             }
             // This is a JSON list of paths. A relative one was sent with the code.
-            if variable.name == "MUSTER_RESUME_FROM"
+            if variable.name == RESUME_FROM_VARIABLE
                 && matches!(&variable.source, EnvSource::Value(paths) if paths.contains("\"/"))
             {
                 self.unrecorded.insert("the checkpoint from which it started".into());

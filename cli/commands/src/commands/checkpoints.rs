@@ -2,7 +2,6 @@
 
 pub(crate) mod args;
 mod files;
-pub(super) mod saved;
 
 use std::process::ExitCode;
 use std::time::Duration;

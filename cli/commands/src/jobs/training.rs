@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use muster_client::{Client, api};
-use muster_model::copies::Durability;
+pub(crate) use muster_runs::earlier::Checkpoint;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -51,22 +51,6 @@ impl TrainingStatus {
             && self.other_trainings.is_empty()
             && steps.iter().all(Option::is_none)
     }
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Checkpoint {
-    pub(crate) name: String,
-    pub(crate) step: u64,
-    pub(crate) shards: u32,
-    pub(crate) bytes: u64,
-    pub(crate) digest: String,
-    pub(crate) committed: String,
-    pub(crate) damage: Option<String>,
-    pub(crate) durability: Durability,
-    pub(crate) upload_error: Option<String>,
-    #[serde(default)]
-    pub(crate) pins: Vec<String>,
 }
 
 /// A training that the job has run before its current one.

@@ -14,6 +14,7 @@ use muster_client::{Client, api};
 use muster_model::run_summary::RunSummary;
 use muster_model::secrets::{asterisks, without_secrets};
 use muster_model::{ErrorCode, RunNumber};
+use muster_runs::listing::StoredRun;
 
 use crate::args::Global;
 use crate::connect::data_dir;
@@ -33,13 +34,6 @@ const LOG_COPY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The earlier runs of one job name.
 pub(crate) struct RunHistory {
     folder: PathBuf,
-}
-
-/// A run and its saved output.
-pub(crate) struct StoredRun {
-    pub(crate) run: RunSummary,
-    /// The file with the output, if it was saved when the job was replaced.
-    pub(crate) log: Option<PathBuf>,
 }
 
 impl RunHistory {

@@ -1,16 +1,15 @@
 //! Prints runs for `muster get`.
 
-use std::cmp::{Ordering, Reverse};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
-use std::path::Path;
 use std::time::Duration;
 
 use muster_client::{Client, api};
 use muster_launch::shell::shell_line;
 use muster_model::run_summary::{RunMark, RunSummary};
-use muster_runs::parameters;
-use muster_runs::settings::{covers, is_same_name, setting_text, without_file_value};
+use muster_runs::columns::{self, key_of, options};
+use muster_runs::listing;
+use muster_runs::settings::setting_text;
 use serde_json::{Value, json};
 
 use super::{Filter, Listing, Run, fetch};
@@ -63,11 +62,15 @@ pub(crate) async fn print(
         runs.retain(|run| run.record.name == name || run.record.program.as_deref() == Some(name));
         // What a script gets does not depend on its directory.
         if !query.all && is_table && io::stdout().is_terminal() {
-            retain_one_project(&mut runs, name)?;
+            let others = listing::retain_one_project(&mut runs, name, &std::env::current_dir()?);
+            if others > 0 {
+                print_message(format!("--all adds {} of other folders", counted(others, "run")));
+            }
         }
     }
     if let Some(column) = sort {
-        sort_by(&mut runs, column)?;
+        columns::sort_by(&mut runs, column)
+            .map_err(|error| Failure::usage(format!("--sort: {error}; `-o wide` shows them")))?;
     }
 
     match format {
@@ -80,7 +83,7 @@ pub(crate) async fn print(
             let mut tables = Tables { format, sort, is_grouped, is_partial, last: None };
             tables.print(&runs);
             if is_partial {
-                let key = |run: &Run| (run.record.created_ms, run.record.name.clone());
+                let key = |run: &Run| listing::key(&run.record);
                 let shown: BTreeSet<_> = runs.iter().map(key).collect();
                 let with_settings = tables.needs_settings();
                 let mut older = fetch(client, global, Filter::default(), with_settings).await?.runs;
@@ -124,89 +127,6 @@ pub(crate) async fn print_jobs_and_runs(
     Ok(())
 }
 
-/// Keeps the runs that were submitted from this directory or one above it. If there are none, it
-/// keeps those of the directories in which a job had exactly this name.
-fn retain_one_project(runs: &mut Vec<Run>, name: &str) -> Result<(), Failure> {
-    let here = std::env::current_dir()?;
-    let directories = runs.iter().map(|run| run.record.directory.as_str());
-    let own = directories.filter(|it| Path::new(it).is_absolute() && here.starts_with(it));
-    let directories: BTreeSet<String> = match own.max() {
-        Some(own) => [own.to_owned()].into(),
-        None => {
-            let named = runs.iter().filter(|run| run.record.name == name);
-            named.map(|run| run.record.directory.clone()).collect()
-        }
-    };
-    let count = runs.len();
-    runs.retain(|run| directories.is_empty() || directories.contains(&run.record.directory));
-    if runs.len() < count {
-        print_message(format!(
-            "--all adds {} of other folders",
-            counted(count - runs.len(), "run")
-        ));
-    }
-    Ok(())
-}
-
-/// Sorts by numbers where both values are some, and by text otherwise. Runs without a value, or
-/// with `nan`, come last in either direction.
-fn sort_by(runs: &mut Vec<Run>, column: &str) -> Result<(), Failure> {
-    let (name, is_descending) = column.strip_prefix('-').map_or((column, false), |it| (it, true));
-    let mut keyed: Vec<_> = runs.drain(..).map(|run| (sort_key(&run, name), run)).collect();
-    if !keyed.is_empty() && keyed.iter().all(|(key, _)| key.is_none()) {
-        return Err(Failure::usage(format!(
-            "--sort: no run has a metric, a setting or an option {name}; `-o wide` shows them"
-        )));
-    }
-    keyed.sort_by(|(left, _), (right, _)| match (left, right) {
-        (Some(left), Some(right)) => {
-            let order = left.0.total_cmp(&right.0).then_with(|| left.1.cmp(&right.1));
-            if is_descending { order.reverse() } else { order }
-        }
-        (Some(_), None) => Ordering::Less,
-        (None, Some(_)) => Ordering::Greater,
-        (None, None) => Ordering::Equal,
-    });
-    runs.extend(keyed.into_iter().map(|(_, run)| run));
-    Ok(())
-}
-
-fn sort_key(run: &Run, name: &str) -> Option<(f64, String)> {
-    let record = &run.record;
-    let settings = record.settings.iter().filter(|(_, value)| !value.is_null());
-    let text = if let Some(metric) = record.metrics.get(name) {
-        metric.0.to_string()
-    } else if let Some((_, value)) = settings.clone().find(|(it, _)| is_same_name(it, name)) {
-        setting_text(value, false)
-    } else if let Some((_, value)) = settings.clone().find(|(it, _)| key_of(it) == name) {
-        setting_text(value, false)
-    } else if let Some(value) = options(record).remove(name) {
-        value
-    } else if name == "duration" {
-        run.duration()?.as_millis().to_string()
-    } else {
-        return None;
-    };
-    let number = without_file_value(&text).parse().unwrap_or(f64::INFINITY);
-    (!number.is_nan()).then_some((number, text))
-}
-
-fn options(run: &RunSummary) -> BTreeMap<&str, String> {
-    let words: Vec<&str> = run.command.iter().map(String::as_str).collect();
-    parameters::of_command(&words).into_iter().collect()
-}
-
-/// Returns the name of a setting without its file.
-fn key_of(setting: &str) -> &str {
-    setting.split_once(':').map_or(setting, |(_, key)| key)
-}
-
-/// Whether each run with this setting of a file has also parsed it, which gives a better column.
-fn is_covered(name: &str, runs: &[&Run]) -> bool {
-    let all = runs.iter().map(|run| &run.record.settings);
-    all.filter(|it| it.contains_key(name)).all(|it| it.keys().any(|parsed| covers(parsed, name)))
-}
-
 /// Prints runs as one table, or as one for each project, which is the folder of their submission.
 struct Tables<'a> {
     format: Format,
@@ -224,7 +144,7 @@ impl Tables<'_> {
     }
 
     fn print(&mut self, runs: &[Run]) {
-        let projects = by_project(runs, self.is_grouped);
+        let projects = listing::by_project(runs, self.is_grouped);
         let has_headings = projects.len() > 1 || self.last.is_some();
         for (project, runs) in projects {
             if let Some((_, table)) = self.last.as_mut().filter(|(last, _)| last == project) {
@@ -249,21 +169,6 @@ impl Tables<'_> {
     }
 }
 
-/// Returns the runs of each project, in the order of the projects' first runs.
-fn by_project(runs: &[Run], is_grouped: bool) -> Vec<(&str, Vec<&Run>)> {
-    let mut projects: Vec<(&str, Vec<&Run>)> = Vec::new();
-    let mut positions = BTreeMap::new();
-    for run in runs {
-        let project = if is_grouped { run.record.directory.as_str() } else { "" };
-        let position = *positions.entry(project).or_insert_with(|| {
-            projects.push((project, Vec::new()));
-            projects.len() - 1
-        });
-        projects[position].1.push(run);
-    }
-    projects
-}
-
 /// The columns that the first runs have decided.
 struct Table<'a> {
     is_wide: bool,
@@ -276,21 +181,10 @@ struct Table<'a> {
 }
 
 impl<'a> Table<'a> {
-    /// Prefers the settings with the most distinct values.
     fn new(runs: &[&Run], format: Format, sort: Option<&'a str>) -> Self {
         let is_wide = format == Format::Wide;
         let sorted = sort.unwrap_or_default().trim_start_matches('-');
-        let mut values: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-        for (name, value) in runs.iter().flat_map(|run| &run.record.settings) {
-            values.entry(name).or_default().insert(value.to_string());
-        }
-        let mut settings: Vec<&str> = values.keys().copied().collect();
-        settings.retain(|name| is_wide || *name == sorted || !is_covered(name, runs));
-        // The folder of a run's outputs differs in each run, but says little.
-        let is_path = |name: &str| values[name].iter().any(|value| value.contains('/'));
-        settings.sort_by_key(|it| {
-            Reverse((*it == sorted || key_of(it) == sorted, !is_path(it), values[it].len()))
-        });
+        let mut settings = columns::settings(runs, sorted, is_wide);
         settings.truncate(if is_wide { usize::MAX } else { MAX_SETTINGS });
         Self {
             is_wide,
@@ -409,50 +303,4 @@ fn to_json(run: &Run) -> Value {
         item["metrics"] = Value::Null;
     }
     item
-}
-
-#[cfg(test)]
-mod tests {
-    use muster_model::run_summary::LastValue;
-
-    use super::*;
-
-    fn run(name: &str, rate: f64, loss: Option<f64>) -> Run {
-        let record = RunSummary {
-            name: name.into(),
-            directory: format!("/nowhere/{}", name.len()),
-            settings: [("params.json:lr".into(), json!(rate))].into(),
-            metrics: loss.map(|loss| ("loss".into(), LastValue(loss))).into_iter().collect(),
-            ..RunSummary::default()
-        };
-        Run { record, job: None, log: None }
-    }
-
-    fn names(runs: &[Run]) -> Vec<&str> {
-        runs.iter().map(|run| run.record.name.as_str()).collect()
-    }
-
-    #[test]
-    fn runs_are_sorted_as_numbers_and_those_without_a_value_come_last() {
-        let mut runs = vec![
-            run("a", 0.1, Some(f64::NAN)),
-            run("b", 1e-5, Some(9.0)),
-            run("c", 2.0, Some(10.0)),
-        ];
-        for (column, expected) in [("lr", ["b", "a", "c"]), ("-loss", ["c", "b", "a"])] {
-            sort_by(&mut runs, column).unwrap();
-            assert_eq!(names(&runs), expected);
-        }
-        runs[0].record.settings.insert("params.json:lr".into(), Value::Null);
-        sort_by(&mut runs, "-lr").unwrap();
-        assert_eq!(names(&runs), ["a", "b", "c"]);
-        assert!(sort_by(&mut runs, "typo").is_err());
-    }
-
-    #[test]
-    fn a_name_selects_the_runs_of_one_project() {
-        let mut runs = vec![run("fit-2", 0.1, None), run("fit", 0.1, None)];
-        retain_one_project(&mut runs, "fit").unwrap();
-        assert_eq!(names(&runs), ["fit"]);
-    }
 }

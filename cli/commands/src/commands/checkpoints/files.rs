@@ -7,18 +7,10 @@ use std::path::{Component, Path, PathBuf};
 use muster_folders::Digest;
 use muster_model::copies::Committed;
 use muster_model::{CheckpointId, ErrorCode, Shards};
-use serde::Deserialize;
+use muster_runs::saved::File;
 
 use crate::exit::Failure;
 use crate::jobs::training::Checkpoint;
-
-/// An entry of a manifest.
-#[derive(Debug, Deserialize)]
-pub(super) struct File {
-    pub(super) name: PathBuf,
-    pub(super) size: u64,
-    sha256: String,
-}
 
 /// Compares a checkpoint in a job's folder with what was committed.
 pub(super) fn verify(root: &Path, checkpoint: &Checkpoint) -> Result<(), String> {

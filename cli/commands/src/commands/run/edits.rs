@@ -11,9 +11,9 @@ use muster_model::ObjectMeta;
 use muster_model::annotations::JobOptions;
 use muster_model::observation::{PROGRAM_EXTENSIONS, SETTINGS_EXTENSIONS};
 use muster_model::run_record::RunRecord;
+use muster_runs::configuration::Configuration;
 use serde_json::Value;
 
-use super::configuration::Configuration;
 use super::notes::Notes;
 use crate::args::Global;
 use crate::cluster::recording::Recording;

@@ -2,9 +2,9 @@
 
 use muster_client::{Client, JobPhase, JobPhases, api};
 use muster_model::ErrorCode;
+use muster_runs::replacement::Start;
 
 use super::node_files;
-use super::rerun::Start;
 use crate::args::Global;
 use crate::cluster::deletion;
 use crate::exit::Failure;

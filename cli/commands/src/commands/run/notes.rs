@@ -9,11 +9,12 @@ use std::time::Duration;
 use muster_client::{Client, api};
 use muster_model::ObjectMeta;
 use muster_model::annotations::JobOptions;
+use muster_runs::saved::{found_or_warn, subfolders};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::saved_run::warn;
 use crate::args::Global;
-use crate::commands::checkpoints::saved::{found_or_warn, subfolders};
 use crate::exit::Failure;
 use crate::jobs::training;
 use crate::json::decode;
@@ -100,7 +101,7 @@ pub(super) fn folders(
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<Vec<PathBuf>, Failure> {
     let mut folders = Vec::new();
-    for folder in found_or_warn(subfolders(&namespace_folder(global, &global.namespace)?)) {
+    for folder in found_or_warn(subfolders(&namespace_folder(global, &global.namespace)?), &warn) {
         if is_wanted(&folder.file_name().unwrap_or_default().to_string_lossy()) {
             let noted = Notes::read(&folder)?.folders.into_iter();
             folders.extend(noted.filter(|one| one.directory == directory).map(|one| one.path));
@@ -146,7 +147,7 @@ pub(super) async fn update(
     // The copies of files from the nodes, in the last folder that was saved.
     let saved = RunHistory::of(global, &job.namespace, &job.name)?.files_folder();
     let mut copies = Vec::new();
-    if let Some(last) = found_or_warn(subfolders(&saved)).pop() {
+    if let Some(last) = found_or_warn(subfolders(&saved), &warn).pop() {
         find_copies(&last, &folders, MAX_DEPTH, &mut copies);
     }
 
@@ -164,7 +165,7 @@ pub(super) async fn update(
 
 /// Finds the folders that have the name of one of the `originals`.
 fn find_copies(root: &Path, originals: &[PathBuf], depth: usize, found: &mut Vec<PathBuf>) {
-    for folder in found_or_warn(subfolders(root)) {
+    for folder in found_or_warn(subfolders(root), &warn) {
         if originals.iter().any(|original| original.file_name() == folder.file_name()) {
             found.push(folder);
         } else if depth > 0 {

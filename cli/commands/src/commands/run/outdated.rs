@@ -6,8 +6,8 @@ use muster_client::Client;
 use muster_folders::outputs::{
     Area, UserFile, UserFileKind, is_downloaded, modification_time, status_time,
 };
+use muster_runs::earlier::EarlierRun;
 
-use super::earlier_run::EarlierRun;
 use crate::exit::Failure;
 use crate::jobs::outputs::Outputs;
 use crate::output::print_message;

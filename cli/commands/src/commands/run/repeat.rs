@@ -15,11 +15,11 @@ use muster_model::annotations::{FOLDER, JobOptions, RUN, WORKSPACE, Workspace};
 use muster_model::observation::Output;
 use muster_model::run_record::{Code, LeftOut, Python, RunRecord, SoftwareSource};
 use muster_model::{ErrorCode, MetaField, ObjectMeta, RELATIVE_TARGET, RunNumber};
+use muster_runs::configuration::initial_checkpoints;
 use muster_shim::installed::{SearchPath, python_at};
 use serde_json::Value;
 
 use super::args::Run;
-use super::earlier_run::initial_checkpoints;
 use super::existing::{Existing, delete_ended, job_with_name, jobs_of};
 use super::{Origin, argument_order, attachments, rerun, submit_and_follow};
 use crate::args::{Format, Global};

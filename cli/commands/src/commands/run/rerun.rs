@@ -3,18 +3,19 @@
 
 use std::fs::File;
 
-use muster_client::{Client, JobPhases, api};
+use muster_client::{Client, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
+use muster_runs::configuration::Configuration;
+use muster_runs::earlier::EarlierRun;
+use muster_runs::replacement::{Fate, Need, Relation, Start, Successor, resumable};
 use serde_json::Value;
 
-use super::configuration::{Choice, Configuration, choose};
-use super::earlier_run::EarlierRun;
 use super::existing::{announce_replacement, fetch_existing, free_name, job_with_name};
-use super::node_files;
 use super::notes::{self, Notes};
 use super::refusals::with_flags;
+use super::{earlier_run, node_files};
 use crate::args::Global;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit_replacing};
 use crate::exit::Failure;
@@ -33,16 +34,6 @@ enum NameHolder {
     /// An unrelated job.
     Other,
     Gone,
-}
-
-/// What a new job starts from.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Start<'a> {
-    Beginning,
-    /// A checkpoint of another job, which stays if it still exists.
-    Checkpoint {
-        source: Option<&'a api::Ref>,
-    },
 }
 
 /// A new job.
@@ -115,42 +106,32 @@ pub(super) async fn create_as(
                 free_name(client, &object).await?;
                 continue;
             }
-            NameHolder::Ended(..) if training.scheduling.depends_on(&job.name) => {}
-            NameHolder::Ended(..) if training.attachments.mounts_job(&job.name) => {
-                if explicit_name.is_some() {
-                    return Err(Failure::usage(format!(
-                        "--volume: {0} would name this run itself; choose another --name, or \
-                         mount a run that `muster get runs {0}` lists",
-                        job.name
-                    )));
-                }
-            }
-            NameHolder::Ended(run, _)
-                if explicit_name.is_none() && must_stay(client, global, &run, start).await? =>
-            {
-                kept.push(*run);
-            }
             NameHolder::Ended(run, object) => {
-                if let Some(files) = run.unfinished_files(client).await {
-                    print_message(format!(
-                        "this run starts without the output files of {:?} ({files}); only `muster \
-                         run --resume` keeps them in a job's folder",
-                        job.name
-                    ));
-                }
-                match node_files::save_unless_kept(client, global, &job).await {
-                    Ok(kept_run) => {
-                        unsaved = kept_run;
-                        save_output(client, global, &job, &object).await?;
-                        notes::update(client, global, &job, false).await?;
-                        let phase = run.summary.phase.to_lowercase();
-                        announce_replacement(client, &object, &phase, start).await;
-                        replaced = uid(&object).to_owned();
-                        continue;
+                let successor = Successor {
+                    is_name_explicit: explicit_name.is_some(),
+                    awaits_job: training.scheduling.depends_on(&job.name),
+                    mounts_job: training.attachments.mounts_job(&job.name),
+                    start,
+                };
+                match announce_fate(client, global, &run, successor).await? {
+                    Fate::Awaited | Fate::Mounted => {}
+                    Fate::Kept(_) => kept.push(*run),
+                    Fate::Replaced => {
+                        match node_files::save_unless_kept(client, global, &job).await {
+                            Ok(kept_run) => {
+                                unsaved = kept_run;
+                                save_output(client, global, &job, &object).await?;
+                                notes::update(client, global, &job, false).await?;
+                                let phase = run.summary.phase.to_lowercase();
+                                announce_replacement(client, &object, &phase, start).await;
+                                replaced = uid(&object).to_owned();
+                                continue;
+                            }
+                            Err(failure) if explicit_name.is_some() => return Err(failure),
+                            // The job stays, and this run gets the next name.
+                            Err(failure) => print_message(format!("warning: {failure}")),
+                        }
                     }
-                    Err(failure) if explicit_name.is_some() => return Err(failure),
-                    // The job stays, and this run gets the next name.
-                    Err(failure) => print_message(format!("warning: {failure}")),
                 }
             }
             name_holder if explicit_name.is_some() => {
@@ -189,58 +170,50 @@ fn explain_name(name: &str, running: Option<String>, other: Option<String>) {
     print_message(format!("{reason}using the name \"{name}\""));
 }
 
-/// Whether a run that has stopped may be needed again: it can continue from a checkpoint or from
-/// its own files, somebody has suspended it on purpose, or the new run starts from its files.
-async fn must_stay(
+/// Returns what becomes of a stopped run, and tells the user what that means for the new one.
+async fn announce_fate(
     client: &Client,
     global: &Global,
     run: &EarlierRun,
-    start: Start<'_>,
-) -> Result<bool, Failure> {
-    if let Start::Checkpoint { source: Some(source) } = start
-        && source.name == run.job.name
-    {
-        return Ok(true);
-    }
-    if run.is_unfinished() {
-        return Ok(true);
-    }
+    successor: Successor<'_>,
+) -> Result<Fate, Failure> {
+    let files = earlier_run::unfinished_files(client, run).await;
+    let was_interrupted =
+        || Notes::of(global, &run.job).map(|it| it.was_interrupted(&run.manifest, &run.summary));
+    let fate = successor.fate_of(run, files.is_some(), was_interrupted)?;
 
     let name = &run.job.name;
-    if run.is_meant_to_continue()
-        && let Some(files) = run.unfinished_files(client).await
-    {
-        print_message(format!(
+    match (fate, files) {
+        (Fate::Mounted, _) if successor.is_name_explicit => {
+            return Err(Failure::usage(format!(
+                "--volume: {name} would name this run itself; choose another --name, or mount a \
+                 run that `muster get runs {name}` lists"
+            )));
+        }
+        (Fate::Replaced, Some(files)) => print_message(format!(
+            "this run starts without the output files of {name:?} ({files}); only `muster run \
+             --resume` keeps them in a job's folder"
+        )),
+        (Fate::Kept(Need::Files), Some(files)) => print_message(format!(
             "this run starts without the output files of \"{name}\" ({files}); `--resume \
              {name}` continues with them"
-        ));
-        return Ok(true);
+        )),
+        (Fate::Kept(Need::OnHold), _) => {
+            let option = node_files::namespace_option(&run.job);
+            print_message(format!(
+                "{name} is suspended and stays; `muster resume {option}{name}` continues it, and \
+                 `muster delete {option}{name}` frees its name"
+            ));
+        }
+        _ => {}
     }
-
-    let is_on_hold = run.summary.is_suspended()
-        && !Notes::of(global, &run.job)?.was_interrupted(&run.manifest, &run.summary);
-    if is_on_hold {
-        let option = node_files::namespace_option(&run.job);
-        print_message(format!(
-            "{name} is suspended and stays; `muster resume {option}{name}` continues it, and \
-             `muster delete {option}{name}` frees its name"
-        ));
-    }
-    Ok(is_on_hold)
+    Ok(fate)
 }
 
 /// Tells the user if a run with the same arguments could be continued instead.
-fn mention_checkpoint(mut kept: Vec<EarlierRun>, training: &TrainingSpec) {
+fn mention_checkpoint(kept: Vec<EarlierRun>, training: &TrainingSpec) {
     let wanted = Configuration::of(&training.manifest());
-    kept.retain(|run| run.latest.is_some() && run.configuration.has_same_arguments(&wanted));
-    EarlierRun::sort_by_checkpoint(&mut kept);
-
-    let configurations: Vec<_> = kept.iter().map(|run| &run.configuration).collect();
-    let run = match choose(&wanted, &configurations) {
-        Choice::Run(position) => &kept[position],
-        Choice::Ambiguous(positions) => &kept[positions[0]],
-        Choice::NoRun => return,
-    };
+    let Some(run) = resumable(kept, &wanted) else { return };
     let Some(checkpoint) = &run.latest else { return };
 
     let name = &run.job.name;
@@ -319,16 +292,13 @@ async fn holder(
 ) -> Result<NameHolder, Failure> {
     let Some(object) = fetch_existing(client, job).await? else { return Ok(NameHolder::Gone) };
     let manifest: Value = decode(&object.json)?;
-    let options = JobOptions::of(&manifest);
-    if options.run != Some(&*training.run) || options.submit_dir != Some(&*training.directory) {
-        return Ok(NameHolder::Other);
+    match Relation::of(&manifest, object.summary.as_ref(), &training.run, &training.directory) {
+        Relation::Unrelated => Ok(NameHolder::Other),
+        Relation::Active => Ok(NameHolder::Active),
+        Relation::Stopped => {
+            let summary = object.summary.clone();
+            let run = earlier_run::complete(client, job.clone(), manifest, summary).await?;
+            Ok(NameHolder::Ended(Box::new(run), Box::new(object)))
+        }
     }
-
-    let has_stopped = |summary: &api::JobSummary| summary.is_finished() || summary.is_suspended();
-    if !object.summary.as_ref().is_some_and(has_stopped) {
-        return Ok(NameHolder::Active);
-    }
-
-    let run = EarlierRun::new(client, job.clone(), manifest, object.summary.clone()).await?;
-    Ok(NameHolder::Ended(Box::new(run), Box::new(object)))
 }

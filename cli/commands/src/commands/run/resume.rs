@@ -14,14 +14,14 @@ use muster_launch::threads;
 use muster_model::ObjectMeta;
 use muster_model::annotations::{FOLDER, JobOptions, WORKSPACE, Workspace};
 use muster_model::run_record::RunRecord;
+use muster_runs::configuration::{Configuration, initial_checkpoints};
+use muster_runs::resumption::ResumeTarget;
 use serde_json::Value;
 
-use super::configuration::Configuration;
-use super::earlier_run::{EarlierRun, initial_checkpoints};
 use super::existing::jobs_of;
 use super::refusals::with_flags;
-use super::resume_target::{ResumeTarget, Search};
-use super::{outdated, rerun, script};
+use super::resume_target::Search;
+use super::{earlier_run, outdated, rerun, saved_run, script};
 use crate::args::Global;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::cluster::workspace::manifests::{annotate, starts_jobs};
@@ -58,9 +58,9 @@ pub(super) async fn program(
     let target = Search::new(client, global, &training).find(word.or(explicit_name)).await?;
     match target {
         ResumeTarget::Job(run) => run_again(client, global, training, run.job, request).await,
-        ResumeTarget::Saved(run) => {
-            Ok(vec![run.continue_in_new_job(client, global, training, explicit_name).await?])
-        }
+        ResumeTarget::Saved(run) => Ok(vec![
+            saved_run::continue_in_new_job(&run, client, global, training, explicit_name).await?,
+        ]),
     }
 }
 
@@ -71,7 +71,7 @@ async fn run_again(
     job: api::Ref,
     request: Request<'_>,
 ) -> Result<Vec<api::Ref>, Failure> {
-    let earlier = EarlierRun::prepare(client, job).await?;
+    let earlier = earlier_run::prepare(client, job).await?;
     let options = JobOptions::of(&earlier.manifest);
     if let Some(directory) = options.submit_dir.filter(|path| *path != training.directory) {
         return Err(Failure::usage(format!(
@@ -111,14 +111,14 @@ async fn run_again(
     reopen::request(&mut document);
     let manifest =
         Manifest { bytes: document.to_string().into_bytes(), ..rerun::manifest(&training) };
-    earlier.announce_change(client, &Configuration::of(&document)).await;
+    earlier_run::announce_change(client, &earlier, &Configuration::of(&document)).await;
     let reply = submit(client, &manifest, &global.namespace, UPDATE).await?;
     if !reply.refused.is_empty() {
         return Err(refused(&manifest, &with_flags(reply.refused)));
     }
 
     reply.applied.iter().for_each(show_warnings);
-    earlier.confirm(client).await?;
+    earlier_run::confirm(client, &earlier).await?;
     Ok(jobs_of(reply.applied))
 }
 
@@ -149,7 +149,7 @@ pub(super) async fn manifests(
                 annotate(&mut document, FOLDER, digest.clone());
             }
             if let Some(job) = job_of(&document, global) {
-                let earlier = EarlierRun::prepare(client, job).await?;
+                let earlier = earlier_run::prepare(client, job).await?;
                 let inside = JobOptions::of(&document).submit_dir.unwrap_or_default();
                 let directory: PathBuf = manifest.directory.join(inside).components().collect();
                 let outdated = Box::pin(outdated::files(client, &earlier, &directory)).await?;
@@ -182,7 +182,7 @@ pub(super) async fn manifests(
     }
 
     for (run, configuration) in &runs {
-        run.announce_change(client, configuration).await;
+        earlier_run::announce_change(client, run, configuration).await;
     }
 
     let mut jobs = Vec::new();
@@ -196,7 +196,7 @@ pub(super) async fn manifests(
     }
 
     for (run, _) in &runs {
-        run.confirm(client).await?;
+        earlier_run::confirm(client, run).await?;
     }
     Ok(jobs)
 }
@@ -212,7 +212,7 @@ fn job_of(document: &Value, global: &Global) -> Option<api::Ref> {
 
 /// Tells the user how to continue a run that has just failed or was interrupted.
 pub(super) async fn advise(client: &Client, job: &api::Ref, source: Source) {
-    let Ok(Some(run)) = EarlierRun::fetch(client, job.clone()).await else { return };
+    let Ok(Some(run)) = earlier_run::fetch(client, job.clone()).await else { return };
     let name = &job.name;
     let option = match source {
         Source::Program => format!("--resume {name}"),
@@ -224,7 +224,7 @@ pub(super) async fn advise(client: &Client, job: &api::Ref, source: Source) {
             "{name} has a checkpoint of step {step}; to continue from it, repeat the command with \
              `muster run {option}`"
         ));
-    } else if run.unfinished_files(client).await.is_some() {
+    } else if earlier_run::unfinished_files(client, &run).await.is_some() {
         print_message(format!(
             "if the program can continue from the files that {name} wrote, repeat the command with \
              `muster run {option}`; a new run starts without them"
@@ -235,7 +235,7 @@ pub(super) async fn advise(client: &Client, job: &api::Ref, source: Source) {
 /// Warns if a resumed job has succeeded without asking for its checkpoint.
 pub(super) async fn warn_if_ignored(client: &Client, job: &api::Ref) {
     let Ok(Some(status)) = training::status(client, job).await else { return };
-    let Ok(Some(run)) = EarlierRun::fetch(client, job.clone()).await else { return };
+    let Ok(Some(run)) = earlier_run::fetch(client, job.clone()).await else { return };
     // A program with its own checkpoints has nothing to ask for.
     let has_checkpoint = run.latest.is_some() || initial_checkpoints(&run.manifest).is_some();
     if has_checkpoint && status.has_ignored_checkpoints() {

@@ -1,4 +1,4 @@
-//! Finds what `muster run --resume` continues. It refuses wherever that would be a guess.
+//! Fetches the runs that `muster run --resume` could continue, and explains why none is chosen.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -8,52 +8,21 @@ use muster_client::{Client, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::shell::shell_line;
 use muster_model::secrets::{asterisks, without_secrets};
-use muster_model::{ErrorCode, JobName, ObjectMeta, RunNumber};
+use muster_model::{ErrorCode, ObjectMeta, RunNumber};
+use muster_runs::configuration::Configuration;
+use muster_runs::earlier::{EarlierRun, is_name_of};
+use muster_runs::resumption::{Candidates, Decision, Doubt, Place, ResumeTarget};
+use muster_runs::saved::{DEFAULT_FOLDER, SavedRun};
 
-use super::configuration::{Choice, Configuration, choose};
-use super::earlier_run::{EarlierRun, is_name_of, program_job};
+use super::configuration::command_line;
+use super::earlier_run::{self, program_job};
 use super::node_files::{self, Originals};
-use super::notes;
-use super::saved_run::{DEFAULT_FOLDER, SavedRun};
+use super::{notes, saved_run};
 use crate::args::Global;
-use crate::commands::checkpoints::saved::SavedCheckpoint;
 use crate::exit::Failure;
 use crate::jobs::training;
 use crate::runs::history::RunHistory;
 use crate::runs::{self, Filter, Run};
-
-pub(super) enum ResumeTarget {
-    /// The job runs again.
-    Job(Box<EarlierRun>),
-    /// A new job starts from these checkpoints.
-    Saved(SavedRun),
-}
-
-impl ResumeTarget {
-    fn configuration(&self, wanted: &Configuration) -> Configuration {
-        match self {
-            Self::Job(run) => run.configuration.clone(),
-            Self::Saved(run) => run.configuration(wanted),
-        }
-    }
-
-    /// Returns the word that selects it, and its state.
-    fn describe(&self) -> String {
-        match self {
-            Self::Job(run) => {
-                let checkpoint = match &run.latest {
-                    Some(latest) => format!("checkpoint of step {}", latest.step),
-                    None => "no checkpoint".to_owned(),
-                };
-                format!("{} ({}, {checkpoint})", run.job.name, run.summary.phase)
-            }
-            Self::Saved(run) => {
-                let folder = shell_line(&[run.latest().folder().display().to_string()]);
-                format!("{folder} (checkpoint of step {})", run.latest().id.step)
-            }
-        }
-    }
-}
 
 /// The search for one command.
 pub(super) struct Search<'a> {
@@ -73,33 +42,21 @@ impl<'a> Search<'a> {
         let Some(word) = word else {
             return self.with_latest_checkpoint(self.of_program().await?).await;
         };
-        let (place, checkpoint) = match word.rsplit_once(':') {
-            Some((place, checkpoint)) if !checkpoint.contains('/') && !Path::new(word).exists() => {
-                (place, Some(checkpoint))
-            }
-            _ => (word, None),
-        };
-
-        if place.is_empty() {
+        let Some((place, checkpoint)) = Place::parse(word) else {
             return Err(Failure::usage(
                 "--resume: the name of the run is empty; give a run or a checkpoint folder, or no \
                  value to continue the run with the same arguments",
             ));
-        }
-
-        let is_path = place.contains('/')
-            || place.starts_with('.')
-            || (JobName::for_lookup(place).is_err() && Path::new(place).exists());
-        let target =
-            if is_path { self.at_path(Path::new(place))? } else { self.named(place).await? };
+        };
+        let target = match place {
+            Place::Path(path) => self.at_path(path)?,
+            Place::Run(name) => self.named(name).await?,
+        };
         let Some(checkpoint) = checkpoint else { return self.with_latest_checkpoint(target).await };
         match target {
             ResumeTarget::Job(run) => self.checkpoint_of_job(run.job, checkpoint).await,
             ResumeTarget::Saved(mut run) => {
-                let matches = |saved: &SavedCheckpoint| {
-                    saved.has_pin(checkpoint) || checkpoint.parse() == Ok(saved.id.step.0)
-                };
-                run.narrow(checkpoint, matches)?;
+                run.select(checkpoint)?;
                 Ok(ResumeTarget::Saved(run))
             }
         }
@@ -155,7 +112,7 @@ impl<'a> Search<'a> {
         match &run.job {
             Some(job) if run.record.program.as_ref() == Some(&self.training.run) => {
                 let job = program_job(self.global, job.name.clone());
-                EarlierRun::fetch(self.client, job).await
+                earlier_run::fetch(self.client, job).await
             }
             _ => Ok(None),
         }
@@ -167,19 +124,19 @@ impl<'a> Search<'a> {
                            the checkpoint first";
             return Err(Failure::usage(message));
         }
-        let runs = SavedRun::at(path, &self.wanted)?;
-        self.choose(runs.into_iter().map(ResumeTarget::Saved).collect())
+        let runs = SavedRun::at(path, &self.wanted, &saved_run::warn)?;
+        self.accept(Candidates::new(&self.wanted, Vec::new(), runs).choose())
     }
 
     async fn named(&self, name: &str) -> Result<ResumeTarget, Failure> {
         let job = program_job(self.global, name.to_owned());
-        if let Some(run) = EarlierRun::fetch(self.client, job).await? {
+        if let Some(run) = earlier_run::fetch(self.client, job).await? {
             return Ok(ResumeTarget::Job(Box::new(run)));
         }
 
-        let saved = SavedRun::discover(self.global, &self.training.directory, |job| job == name)?;
+        let saved = saved_run::discover(self.global, &self.training.directory, |job| job == name)?;
         if !saved.is_empty() {
-            return self.choose(saved.into_iter().map(ResumeTarget::Saved).collect());
+            return self.accept(Candidates::new(&self.wanted, Vec::new(), saved).choose());
         }
         let in_default_folder = Path::new(&self.training.directory).join(DEFAULT_FOLDER).join(name);
         for path in [Path::new(name), &in_default_folder] {
@@ -207,54 +164,20 @@ impl<'a> Search<'a> {
                 replaced.push(run);
             }
         }
-        EarlierRun::sort_by_checkpoint(&mut jobs);
 
-        let mut saved = SavedRun::discover(self.global, directory, |job| is_name_of(program, job))?;
-        saved.retain(|run| !jobs.iter().any(|job| run.is_of_job(job.manifest.uid())));
-
-        let (usable, empty): (Vec<_>, Vec<_>) =
-            jobs.into_iter().partition(|job| job.has_checkpoint() || job.is_active());
-
-        let of_job = |run| ResumeTarget::Job(Box::new(run));
-        let mut candidates: Vec<ResumeTarget> = usable.into_iter().map(of_job).collect();
-        candidates.extend(saved.into_iter().map(ResumeTarget::Saved));
-        candidates.extend(empty.into_iter().map(of_job));
-
-        // The checkpoints of an earlier run may be only on its nodes.
-        let has_arguments = |other: &Configuration| other.has_same_arguments(&self.wanted);
+        let saved = saved_run::discover(self.global, directory, |job| is_name_of(program, job))?;
+        let mut candidates = Candidates::new(&self.wanted, jobs, saved);
         if let Some(run) = replaced.first()
-            && !self.configurations(&candidates).iter().any(has_arguments)
+            && !candidates.has_wanted_arguments()
         {
-            let is_on_nodes = |job: &EarlierRun| job.latest.is_some() && job.has_sent_folder();
-            candidates.extend(self.job_of(run).await?.filter(is_on_nodes).map(of_job));
+            candidates.add_replaced(self.job_of(run).await?);
         }
-
-        if candidates.is_empty() {
-            let message = format!(
-                "there is no run of {program} from {directory} to resume; `muster get` lists the \
-                 jobs, --resume RUN names one, and --resume PATH a checkpoint folder"
-            );
-            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
-        }
-
-        let configurations = self.configurations(&candidates);
-        if !configurations.iter().any(has_arguments) {
-            if !configurations.iter().all(Configuration::is_known) {
-                let reason = "a checkpoint folder does not say which command wrote it";
-                return Err(self.ask_for_name(reason, &candidates));
-            }
-            if !replaced.is_empty() {
-                let reason = "the run with these arguments was replaced or deleted and has left no \
-                              checkpoint here, and the remaining ones have others";
-                return Err(self.ask_for_name(reason, &candidates));
-            }
-        }
-        self.choose(candidates)
+        self.accept(candidates.choose_unnamed())
     }
 
     /// Finds the files of a job's pinned checkpoint, or of its checkpoint of a step.
     async fn checkpoint_of_job(&self, job: api::Ref, word: &str) -> Result<ResumeTarget, Failure> {
-        let run = EarlierRun::prepare(self.client, job).await?;
+        let run = earlier_run::prepare(self.client, job).await?;
         let name = &run.job.name;
         let status = training::status(self.client, &run.job).await?;
         let mut checkpoints = status.iter().flat_map(|status| &status.checkpoints);
@@ -279,7 +202,7 @@ impl<'a> Search<'a> {
         let find = || {
             let directory = run.directory().unwrap_or_default();
             let is_wanted = |job: &str| job == RunNumber::split(name).0;
-            let saved = SavedRun::discover(self.global, directory, is_wanted)?;
+            let saved = saved_run::discover(self.global, directory, is_wanted)?;
             let uid = run.manifest.uid();
             Ok::<_, Failure>(saved.into_iter().find(|saved| saved.is_of_job(uid)))
         };
@@ -300,34 +223,32 @@ impl<'a> Search<'a> {
         })
     }
 
-    fn configurations(&self, candidates: &[ResumeTarget]) -> Vec<Configuration> {
-        candidates.iter().map(|candidate| candidate.configuration(&self.wanted)).collect()
-    }
-
-    /// Chooses among at least one candidate. Of several that are alike, the first is preferred.
-    fn choose(&self, mut candidates: Vec<ResumeTarget>) -> Result<ResumeTarget, Failure> {
-        let configurations = self.configurations(&candidates);
-        let reason = "several runs could be meant";
-        match choose(&self.wanted, &configurations.iter().collect::<Vec<_>>()) {
-            Choice::Run(position)
-                if configurations[position].is_known() || candidates.len() == 1 =>
-            {
-                Ok(candidates.swap_remove(position))
+    /// Returns the chosen run, or the refusal that says why there is none.
+    fn accept(&self, decision: Decision) -> Result<ResumeTarget, Failure> {
+        match decision {
+            Decision::Resume(target) => Ok(target),
+            Decision::Ask(doubt, candidates) => Err(self.ask_for_name(doubt, &candidates)),
+            Decision::NoRun => {
+                let TrainingSpec { run: program, directory, .. } = self.training;
+                let message = format!(
+                    "there is no run of {program} from {directory} to resume; `muster get` lists \
+                     the jobs, --resume RUN names one, and --resume PATH a checkpoint folder"
+                );
+                Err(Failure::refused(ErrorCode::NOT_FOUND, message))
             }
-            Choice::Ambiguous(positions) => {
-                let closest = positions.into_iter().map(|position| &candidates[position]);
-                Err(self.ask_for_name(reason, closest))
-            }
-            Choice::Run(_) | Choice::NoRun => Err(self.ask_for_name(reason, &candidates)),
         }
     }
 
     /// Returns the refusal that lists the runs among which the user has to choose.
-    fn ask_for_name<'c>(
-        &self,
-        reason: &str,
-        candidates: impl IntoIterator<Item = &'c ResumeTarget>,
-    ) -> Failure {
+    fn ask_for_name(&self, doubt: Doubt, candidates: &[ResumeTarget]) -> Failure {
+        let reason = match doubt {
+            Doubt::Several => "several runs could be meant",
+            Doubt::UnknownCommand => "a checkpoint folder does not say which command wrote it",
+            Doubt::Gone => {
+                "the run with these arguments was replaced or deleted and has left no checkpoint \
+                 here, and the remaining ones have others"
+            }
+        };
         let mut message = format!("--resume: {reason}:\n");
         let mut options = "--resume PATH";
         for candidate in candidates {
@@ -335,7 +256,7 @@ impl<'a> Search<'a> {
                 options = "--resume RUN or --resume PATH";
             }
             let configuration = candidate.configuration(&self.wanted);
-            message += &format!("  {}: {}", candidate.describe(), configuration.command_line());
+            message += &format!("  {}: {}", describe(candidate), command_line(&configuration));
             if configuration.is_known()
                 && let Some(variables) = configuration.differing_variables(&self.wanted)
             {
@@ -349,5 +270,22 @@ impl<'a> Search<'a> {
              beginning"
         );
         Failure::usage(message)
+    }
+}
+
+/// Returns the word that selects a candidate, and its state.
+fn describe(candidate: &ResumeTarget) -> String {
+    match candidate {
+        ResumeTarget::Job(run) => {
+            let checkpoint = match &run.latest {
+                Some(latest) => format!("checkpoint of step {}", latest.step),
+                None => "no checkpoint".to_owned(),
+            };
+            format!("{} ({}, {checkpoint})", run.job.name, run.summary.phase)
+        }
+        ResumeTarget::Saved(run) => {
+            let folder = shell_line(&[run.latest().folder().display().to_string()]);
+            format!("{folder} (checkpoint of step {})", run.latest().id.step)
+        }
     }
 }

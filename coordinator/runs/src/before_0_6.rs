@@ -1,50 +1,31 @@
 //! Reads the runs of a coordinator before 0.6 from its jobs.
 
-use muster_client::{Client, JobPhase, JobPhases as _, api};
+use muster_client::{JobPhases as _, api};
 use muster_model::annotations::JobOptions;
 use muster_model::run_summary::{LastValue, RunPhase, RunSummary, unescape};
 use muster_model::secrets::{asterisks, without_secrets};
-use muster_model::{ObjectMeta, RunNumber, StatusConditions};
+use muster_model::{JobPhase, ObjectMeta, RunNumber, StatusConditions};
 use serde_json::Value;
 
-use super::{Filter, is_earlier_run, request};
-use crate::args::Global;
-use crate::exit::Failure;
-use crate::json::decode;
+use crate::listing::is_earlier_run;
 
-/// Returns runs, and how many `max_ended` has left out.
-pub(super) async fn list(
-    client: &Client,
-    global: &Global,
-    filter: Filter<'_>,
-) -> Result<(Vec<RunSummary>, u64), Failure> {
-    // Without a limit, the caller may also want the runs of `NAME-2`.
-    let job = filter.max_ended.and(filter.name).unwrap_or_default().to_owned();
-    let request = api::ListRequest { job, max_ended: filter.max_ended, ..request(global) };
-    let reply = client.list(request).await?;
-    let runs = reply.items.iter().rev().filter_map(|job| read(job).transpose());
-    Ok((runs.collect::<Result<_, _>>()?, reply.omitted.unwrap_or(0)))
-}
-
-pub(super) fn read(object: &api::Object) -> Result<Option<RunSummary>, Failure> {
-    let job: Value = decode(&object.json)?;
-    let (Some(summary), Some(reference)) = (&object.summary, &object.r#ref) else {
-        return Ok(None);
-    };
+/// Returns the run of a job, unless the job belongs to another object.
+pub fn read(object: &api::Object, job: &Value) -> Option<RunSummary> {
+    let (summary, reference) = object.summary.as_ref().zip(object.r#ref.as_ref())?;
     // A coordinator of version 0.2 also returns the jobs of experiments and schedules.
     if job.owner().is_some() {
-        return Ok(None);
+        return None;
     }
 
-    let suspension = StatusConditions::of(&job).find("Suspended").filter(|it| it.holds());
+    let suspension = StatusConditions::of(job).find("Suspended").filter(|it| it.holds());
     let suspended = suspension.and_then(|it| it.last_transition_time().parse().ok());
     let suspended = suspended.map(|at: jiff::Timestamp| at.as_millisecond().unsigned_abs());
     let phase = suspended.map(|_| JobPhase::Suspended).or(summary.phase());
     let phase = phase.map(RunPhase::from).unwrap_or_default();
 
-    let options = JobOptions::of(&job);
+    let options = JobOptions::of(job);
     let values = summary.last_values.iter();
-    Ok(Some(RunSummary {
+    Some(RunSummary {
         name: RunNumber::split(&reference.name).0.to_owned(),
         uid: reference.uid.clone(),
         kind: reference.kind.clone(),
@@ -60,7 +41,7 @@ pub(super) fn read(object: &api::Object) -> Result<Option<RunSummary>, Failure> 
         ended_ms: suspended.or(Some(summary.completed_ms).filter(|at| *at > 0)),
         metrics: values.map(|it| (it.name.clone(), LastValue(it.value))).collect(),
         ..RunSummary::default()
-    }))
+    })
 }
 
 /// Returns the command of the first pod template in the spec of a job of any kind.

@@ -14,8 +14,7 @@ use muster_model::{CheckpointId, NAMESPACE_IDS};
 use nix::unistd::{Uid, User, geteuid};
 use serde::Deserialize;
 
-use super::files::File;
-use crate::output::print_message;
+use super::{Skipped, Warn};
 
 const DESCRIPTION: &str = ".muster/description.json";
 /// The length of the part of a job's UID that is in the name of its folder.
@@ -23,7 +22,7 @@ const UID_DIGITS: usize = 8;
 
 /// Why a checkpoint cannot be resumed from.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unusable {
+pub enum Unusable {
     #[error("cannot read {path}: {source}")]
     Unreadable { path: PathBuf, source: io::Error },
     #[error("{path} is incomplete: {reason}")]
@@ -34,52 +33,60 @@ pub(crate) enum Unusable {
 
 /// What a checkpoint says about the job that wrote it.
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Description {
-    pub(crate) job: String,
-    pub(crate) kind: String,
-    pub(crate) namespace: String,
-    pub(crate) uid: String,
-    pub(crate) shards: u32,
+pub struct Description {
+    pub job: String,
+    pub kind: String,
+    pub namespace: String,
+    pub uid: String,
+    pub shards: u32,
     /// The value of `OMP_NUM_THREADS`. Missing before 0.5.
-    pub(crate) threads: Option<String>,
+    pub threads: Option<String>,
     written: f64,
-    pub(crate) training: DescribedTraining,
+    pub training: DescribedTraining,
     /// Missing on Kubernetes, and for a very long command.
-    pub(crate) run: Option<DescribedRun>,
+    pub run: Option<DescribedRun>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct DescribedTraining {
-    pub(crate) number: u32,
+pub struct DescribedTraining {
+    pub number: u32,
 }
 
 /// The command and the variables of the job's manifest.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct DescribedRun {
+pub struct DescribedRun {
     /// Without the values of options that look like credentials.
-    pub(crate) command: Vec<String>,
-    pub(crate) command_digest: String,
+    pub command: Vec<String>,
+    pub command_digest: String,
     /// The digests of the values; `None` for one that came from elsewhere, such as a Secret.
-    pub(crate) variables: BTreeMap<String, Option<String>>,
+    pub variables: BTreeMap<String, Option<String>>,
+}
+
+/// An entry of the manifest of a shard.
+#[derive(Debug, Deserialize)]
+pub struct File {
+    pub name: PathBuf,
+    pub size: u64,
+    pub sha256: String,
 }
 
 /// A committed checkpoint on this machine.
 #[derive(Debug, Clone)]
-pub(crate) struct SavedCheckpoint {
-    pub(crate) path: PathBuf,
-    pub(crate) id: CheckpointId,
-    pub(crate) description: Option<Description>,
+pub struct SavedCheckpoint {
+    pub path: PathBuf,
+    pub id: CheckpointId,
+    pub description: Option<Description>,
     /// In seconds since the epoch.
-    pub(crate) written: f64,
+    pub written: f64,
     owner: u32,
     /// Why its own description cannot be read. It still belongs to its run, but cannot be used.
-    pub(crate) damage: Option<String>,
+    pub damage: Option<String>,
 }
 
 impl SavedCheckpoint {
     /// Returns `None` if the path is not that of a committed checkpoint.
-    pub(crate) fn open(path: &Path) -> Result<Option<Self>, Unusable> {
+    pub fn open(path: &Path) -> Result<Option<Self>, Unusable> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let Some(id) = CheckpointId::of_folder(&name) else { return Ok(None) };
         let metadata = fs::metadata(path).map_err(unreadable(path))?;
@@ -102,12 +109,12 @@ impl SavedCheckpoint {
     }
 
     /// Whether a folder has the manifest of a first shard, whatever its name.
-    pub(crate) fn has_manifest(path: &Path) -> bool {
+    pub(super) fn has_manifest(path: &Path) -> bool {
         path.join(".muster/0.json").is_file()
     }
 
     /// Returns the checkpoints in the folder of a training, the newest first.
-    pub(crate) fn all_in(folder: &Path) -> Result<Vec<Self>, Unusable> {
+    pub fn all_in(folder: &Path) -> Result<Vec<Self>, Unusable> {
         let mut checkpoints = Vec::new();
         for path in subfolders(folder)? {
             checkpoints.extend(Self::open(&path)?);
@@ -123,12 +130,12 @@ impl SavedCheckpoint {
     }
 
     /// The folder of its training.
-    pub(crate) fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
 
     /// Returns the name of the job that wrote it, and the start of that job's UID.
-    pub(crate) fn job(&self) -> Option<(&str, &str)> {
+    pub fn job(&self) -> Option<(&str, &str)> {
         if let Some(Description { job, uid, .. }) = &self.description {
             return Some((job, uid.get(..UID_DIGITS)?));
         }
@@ -136,17 +143,17 @@ impl SavedCheckpoint {
         (uid.len() == UID_DIGITS).then_some((job, uid))
     }
 
-    pub(crate) fn training_number(&self) -> u32 {
+    pub fn training_number(&self) -> u32 {
         self.description.as_ref().map_or(1, |description| description.training.number)
     }
 
     /// Whether the program has pinned it under this name. Of several, the newest has the pin.
-    pub(crate) fn has_pin(&self, name: &str) -> bool {
+    pub(super) fn has_pin(&self, name: &str) -> bool {
         self.path.join(format!(".muster/pins/{name}.pin")).exists()
     }
 
     /// Refuses the files of another user. Jobs may run as root, or as the account of a namespace.
-    pub(crate) fn check_owner(&self, namespace: &str) -> Result<(), Unusable> {
+    pub fn check_owner(&self, namespace: &str) -> Result<(), Unusable> {
         let other_namespace = self.description.as_ref().map(|description| &description.namespace);
         let other_namespace = other_namespace.filter(|other| *other != namespace);
         let is_account_of_jobs = self.owner == 0 || NAMESPACE_IDS.contains(&self.owner);
@@ -165,7 +172,7 @@ impl SavedCheckpoint {
 
     /// Returns the relative paths of its files, and checks their sizes. The ranks check their
     /// contents.
-    pub(crate) fn files(&self) -> Result<Vec<PathBuf>, Unusable> {
+    pub fn files(&self) -> Result<Vec<PathBuf>, Unusable> {
         let incomplete = |reason| Unusable::Incomplete { path: self.path.clone(), reason };
         if let Some(damage) = &self.damage {
             return Err(incomplete(damage.clone()));
@@ -208,7 +215,7 @@ impl SavedCheckpoint {
 }
 
 /// Lists the folders in a folder, without links.
-pub(crate) fn subfolders(folder: &Path) -> Result<Vec<PathBuf>, Unusable> {
+pub fn subfolders(folder: &Path) -> Result<Vec<PathBuf>, Unusable> {
     let mut folders = Vec::new();
     for entry in fs::read_dir(folder).map_err(unreadable(folder))? {
         let entry = entry.map_err(unreadable(folder))?;
@@ -222,7 +229,7 @@ pub(crate) fn subfolders(folder: &Path) -> Result<Vec<PathBuf>, Unusable> {
 
 /// Returns what a search has found in a folder that may be gone. An unreadable folder may be
 /// anybody's, so it is named, but does not end the search.
-pub(crate) fn found_or_warn<T>(found: Result<Vec<T>, Unusable>) -> Vec<T> {
+pub fn found_or_warn<T>(found: Result<Vec<T>, Unusable>, warn: Warn<'_>) -> Vec<T> {
     match found {
         Ok(found) => found,
         Err(Unusable::Unreadable { source, .. })
@@ -231,7 +238,7 @@ pub(crate) fn found_or_warn<T>(found: Result<Vec<T>, Unusable>) -> Vec<T> {
             Vec::new()
         }
         Err(error) => {
-            print_message(format!("warning: {error}; checkpoints there are not considered"));
+            warn(Skipped::Folder(error));
             Vec::new()
         }
     }
