@@ -16,6 +16,7 @@ mod guesses;
 mod help;
 #[cfg(test)]
 mod help_snapshot;
+mod slurm_task;
 mod startup;
 #[cfg(test)]
 mod variables_reference;
@@ -24,7 +25,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use muster_commands::exit::{self, Failure};
-use muster_commands::{installer, output};
+use muster_commands::{installer, output, slurm};
 
 use crate::commands::Cli;
 
@@ -50,6 +51,7 @@ pub fn main() -> ExitCode {
             _ => Err(Failure::usage("usage: muster copy-self FILE")),
         },
         Some(installer::COMMAND) => Ok(installer::run()),
+        Some(slurm::TASK_COMMAND) => slurm_task::run(&arguments.collect::<Vec<_>>()),
         Some("rsh") => muster_commands::commands::rsh(&words()),
         _ => Cli::read().map_or_else(Ok, commands::run),
     };

@@ -71,6 +71,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-machine",
     "muster-agent",
     "muster-launch",
+    "muster-slurm",
     "muster-driver",
     "muster-sessions",
     "muster-apiserver",

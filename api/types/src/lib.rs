@@ -8,6 +8,7 @@ mod access;
 mod account;
 mod address;
 pub mod all_reduce;
+mod allocation_end;
 pub mod annotations;
 mod array_indexes;
 mod checkpoint;
@@ -97,6 +98,7 @@ pub use account::{ISOLATION_LABEL, Identity, JobAccount, NAMESPACE_IDS, RunAs};
 pub use address::{
     Address, MlflowVersion, ReplicaPath, StorageUri, StorageUriError, has_scheme, without_query,
 };
+pub use allocation_end::AllocationEnd;
 pub use array_indexes::{ArrayIndexes, ArrayIndexesError, MAX_REPLICAS};
 pub use checkpoint::{Ack, Checkpoint, CheckpointId, NoCheckpoint, Shards};
 pub use condition::{Condition, ConditionType, Conditions};
@@ -138,11 +140,11 @@ pub use metrics::{Metric, MetricSteps, MetricsFormat, MetricsSource, MetricsSpec
 pub use model_pin::ModelPin;
 pub use model_source::{
     HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR, MODEL_SERVER_IMAGE, ModelLocation,
-    ModelMount, ModelSource,
+    ModelMount, ModelSource, RunPath,
 };
 pub use mounts::{
     AddressMount, MOUNTED_DIGESTS, MOUNTS_VARIABLE, MountError, OutputsPeer, OutputsSource,
-    RELATIVE_TARGET,
+    RELATIVE_TARGET, RunList,
 };
 pub use muster_secrets::{self as secrets, matches_any_pattern, may_be_secret, names_a_secret};
 pub use names::{

@@ -45,6 +45,9 @@ pub struct Global {
     /// Whether `server` may belong to the login's cluster. Finding out can take a request.
     #[arg(skip)]
     pub(crate) is_login_cluster: Arc<OnceLock<bool>>,
+    /// The Slurm job whose daemons this command uses, and starts if necessary.
+    #[arg(skip)]
+    pub(crate) slurm: Option<Arc<crate::slurm::session::Session>>,
 }
 
 /// An output format.

@@ -43,7 +43,7 @@ pub fn local_data_dir(global: &Global) -> Result<PathBuf, Failure> {
     Ok(data)
 }
 
-fn default_data_dir() -> Result<PathBuf, Failure> {
+pub(crate) fn default_data_dir() -> Result<PathBuf, Failure> {
     let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     if let Some(data) = variable("XDG_DATA_HOME").map(PathBuf::from).filter(|d| d.is_absolute()) {
         return Ok(data.join("muster"));
@@ -170,8 +170,11 @@ pub(crate) fn reconnect_or_restart(global: &Global) -> Result<Client, Failure> {
     connect_or_start(global)
 }
 
-/// Returns a client of the coordinator that a flag or the login names, if any.
+/// Returns a client of the coordinator that a flag, the login or the Slurm job names, if any.
 fn configured_client(global: &Global) -> Result<Option<Client>, Failure> {
+    if let Some(session) = &global.slurm {
+        return directory_client(&session.directory.path, &session.endpoint()?).map(Some);
+    }
     if let Some(server) = &global.server {
         return client(server, credentials(global, server)?).map(Some);
     }
@@ -268,6 +271,11 @@ fn local_client(global: &Global, endpoint: &Endpoint) -> Result<Client, Failure>
         None => from_data_dir(&endpoint.grpc, &data_dir(global)?)?,
     };
     client(&endpoint.grpc, credentials)
+}
+
+/// Returns a client with the credentials in the data directory of a coordinator.
+pub fn directory_client(data: &Path, endpoint: &Endpoint) -> Result<Client, Failure> {
+    client(&endpoint.grpc, from_data_dir(&endpoint.grpc, data)?)
 }
 
 fn client(server: &str, credentials: Credentials) -> Result<Client, Failure> {

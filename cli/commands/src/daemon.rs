@@ -33,6 +33,9 @@ use crate::output::{Spinner, print_message};
 
 /// A daemon that was started by a client stops after this time without work.
 const IDLE_TIMEOUT: &str = "15m";
+/// The arguments after `up` of a daemon that a client starts.
+const IMPLICIT_ARGUMENTS: [&str; 6] =
+    ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--exit-when-idle", IDLE_TIMEOUT];
 /// How long a running daemon may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long another daemon may take to start or to stop.
@@ -68,6 +71,9 @@ pub struct Endpoint {
     /// The arguments after `up` on the daemon's command line.
     #[serde(default)]
     pub arguments: Vec<String>,
+    /// The Slurm job in which the daemon was started, and with which it ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slurm_job: Option<muster_slurm::JobId>,
 }
 
 /// The lock that a daemon holds on its data directory.
@@ -93,7 +99,7 @@ impl Endpoint {
     }
 
     /// Reads the endpoint file, which belongs to a running or a crashed daemon.
-    fn read(data: &Path) -> Option<Self> {
+    pub(crate) fn read(data: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(Self::path(data)).ok()?).ok()
     }
 
@@ -107,6 +113,11 @@ impl Endpoint {
     pub fn is_loopback(&self) -> bool {
         let address = self.grpc.split_once("://").map(|(_, address)| address.parse::<SocketAddr>());
         matches!(address, Some(Ok(address)) if address.ip().is_loopback())
+    }
+
+    /// Whether a client has started the daemon, and not `muster up`.
+    pub(crate) fn is_implicit(&self) -> bool {
+        self.arguments == IMPLICIT_ARGUMENTS
     }
 
     /// Whether the HTTP API responds.
@@ -234,9 +245,7 @@ pub fn lock(data: &Path) -> Result<Locked, Failure> {
 /// Starts a daemon in the background for a client, and waits until it is ready.
 pub(crate) fn start(global: &Global, data: &Path) -> Result<Endpoint, Failure> {
     let spinner = Spinner::start("starting a coordinator and an agent on this machine");
-    let arguments = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
-    let arguments = [&arguments[..], &["--exit-when-idle", IDLE_TIMEOUT]].concat();
-    let arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
+    let arguments = IMPLICIT_ARGUMENTS.map(str::to_owned);
     let previous = idle::arguments(data).unwrap_or_else(|error| {
         spinner.println(&format!(
             "warning: the options of the last `muster up` cannot be read, so they are left out: \
@@ -421,7 +430,7 @@ pub fn make_private(path: &Path) -> io::Result<()> {
 }
 
 /// Returns the last lines of a log that were written after `start_offset`.
-fn last_lines(path: &Path, start_offset: u64) -> String {
+pub(crate) fn last_lines(path: &Path, start_offset: u64) -> String {
     let mut bytes = Vec::new();
     if let Ok(mut file) = File::open(path) {
         let length = file.metadata().map_or(0, |metadata| metadata.len());
@@ -447,6 +456,7 @@ mod tests {
             http: "http://127.0.0.1:2".into(),
             gateway: String::new(),
             arguments: Vec::new(),
+            slurm_job: None,
         };
         endpoint.publish(data.path()).unwrap();
         assert_eq!(Endpoint::find_running(data.path()), None);

@@ -31,4 +31,5 @@ mod prompt;
 mod resolve;
 mod runs;
 pub mod runtime;
+pub mod slurm;
 mod target;

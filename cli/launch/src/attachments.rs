@@ -106,6 +106,23 @@ impl Attachments {
         attachments
     }
 
+    /// Whether the flags name a Secret, a claim or an address that a cluster stores. A job for
+    /// which `is_own_job` holds does not count.
+    pub fn names_stored(flags: &Program, is_own_job: impl Fn(&str) -> bool) -> bool {
+        let attachments = Self::read(flags, Some(Path::new("/")), &mut Vec::new());
+        let is_stored = |volume: &Volume| match &volume.source {
+            Source::NodePath(_) => false,
+            Source::Claim(_) => true,
+            Source::Address(address) => match StorageUri::parse(address) {
+                Ok(StorageUri::JobFile { job, .. } | StorageUri::Checkpoint { job, .. }) => {
+                    !is_own_job(job.as_ref())
+                }
+                _ => true,
+            },
+        };
+        !attachments.secrets.is_empty() || attachments.volumes.iter().any(is_stored)
+    }
+
     /// Returns the names of the claims that are mounted.
     pub fn claims(&self) -> impl Iterator<Item = &str> {
         self.volumes.iter().filter_map(|volume| match &volume.source {

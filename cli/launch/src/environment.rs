@@ -44,16 +44,25 @@ pub(crate) struct ResolvedEnvironment {
     pub(crate) local_packages: LocalPackages,
 }
 
-/// Chooses an environment from the flags, or else from the shell and the directory. `python` is the
-/// interpreter that the program may use. `is_shared` is whether the nodes share this machine's
-/// files.
+/// The shell in which the command would otherwise run.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Shell<'a> {
+    /// The interpreter that the program may use.
+    pub(crate) python: Option<&'a str>,
+    /// Whether it runs a Slurm job's script, which chooses its Python itself and may have no index.
+    pub(crate) is_batch_script: bool,
+}
+
+/// Chooses an environment from the flags, or else from the shell and the directory. `is_shared` is
+/// whether the nodes share this machine's files.
 pub(crate) fn find(
     flags: &options::Program,
-    python: Option<&str>,
+    shell: Shell<'_>,
     directory: &Path,
     is_shared: bool,
     problems: &mut Vec<String>,
 ) -> ResolvedEnvironment {
+    let Shell { python, is_batch_script } = shell;
     if flags.no_install {
         return as_installed(python);
     }
@@ -76,7 +85,9 @@ pub(crate) fn find(
 
     let active = virtual_environment();
     // Conda activates `base` in every shell, so the user may never have chosen it.
-    let is_passed_over = is_conda_base(&active) && lacks_imported_torch(&active, flags, directory);
+    let is_passed_over = !is_batch_script
+        && is_conda_base(&active)
+        && lacks_imported_torch(&active, flags, directory);
     if !active.is_empty() && !is_passed_over {
         let mut resolved = host(Path::new(&active), "the active virtual environment");
         if !flags.ray && !may_have_torch(Path::new(&active), directory) {
@@ -93,8 +104,10 @@ pub(crate) fn find(
             let resolved = host(&project.environment(), "the uv project");
             ResolvedEnvironment { project: Some(project), ..resolved }
         }
-        (None, Some(python)) => from_requirements(flags, python, directory, is_shared, problems),
-        (None, None) => as_installed(None),
+        (None, Some(python)) if !is_batch_script || directory.join(REQUIREMENTS_FILE).is_file() => {
+            from_requirements(flags, python, directory, is_shared, problems)
+        }
+        (None, _) => as_installed(None),
     };
     if is_passed_over {
         resolved.description.push_str(" (the program imports torch, which conda's base lacks)");

@@ -5,6 +5,7 @@
 //! coordinator, and it passes messages for the user to its caller.
 
 pub mod attachments;
+pub mod batch_script;
 pub mod bytes;
 pub mod environment;
 pub mod error;

@@ -21,6 +21,8 @@ pub struct Limits {
     /// How long the job is kept after it ends, if it must delete itself because the client has
     /// detached.
     pub(crate) ttl_seconds: Option<u64>,
+    /// How long the program may take to stop, if not as long as any pod.
+    pub(crate) grace_seconds: Option<u64>,
 }
 
 /// How long a self-deleting job is kept, so that a client that follows it can read its last lines.
@@ -78,6 +80,7 @@ impl Limits {
             restart_arguments,
             auto_resumes: flags.auto_resume,
             ttl_seconds: None,
+            grace_seconds: None,
         }
     }
 

@@ -277,6 +277,9 @@ impl TrainingSpec {
             template.set_annotation(SPREAD, "true");
         }
         template["spec"] = json!({"containers": [container]});
+        if let Some(seconds) = self.limits.grace_seconds {
+            template["spec"]["terminationGracePeriodSeconds"] = seconds.into();
+        }
         self.selection.add_to(&mut template);
         self.attachments.add_to(&mut template);
         self.scheduling.add_to_template(&mut template);

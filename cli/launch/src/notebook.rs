@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 pub use self::resources::{ResourceOptions, Resources};
 use crate::attachments::Attachments;
-use crate::environment::{self, REQUIREMENTS_FILE, ResolvedEnvironment};
+use crate::environment::{self, REQUIREMENTS_FILE, ResolvedEnvironment, Shell};
 use crate::error::Error;
 use crate::local_packages::LocalPackages;
 use crate::manifest::{Environment, escape};
@@ -71,8 +71,12 @@ impl NotebookSpec {
             return Err(Error::InvalidOptions(problems));
         }
 
-        let rules =
-            Rules { export: flags.export, directory, is_local: false, is_own_environment: false };
+        let rules = Rules {
+            export: flags.export.unwrap_or_default(),
+            directory,
+            is_local: false,
+            is_own_environment: false,
+        };
         let env = all_variables(given, &attachments, None, rules, notify, notify);
         let resolved = prepare_environment(found, flags, directory, false, notify)?;
         notify(&format!("environment: {}", resolved.description));
@@ -151,7 +155,7 @@ fn find_environment(
     let has_own = !environment::virtual_environment().is_empty()
         || uv::Project::containing(directory).is_some();
     if flags.python.is_some() || has_own && !is_explicit {
-        return environment::find(flags, None, directory, false, problems);
+        return environment::find(flags, Shell::default(), directory, false, problems);
     }
 
     let mut flags = flags.clone();
@@ -164,7 +168,7 @@ fn find_environment(
     flags.image.get_or_insert_with(|| image.to_owned());
 
     let known_problems = problems.len();
-    let mut resolved = environment::find(&flags, None, directory, false, problems);
+    let mut resolved = environment::find(&flags, Shell::default(), directory, false, problems);
     if uses_file && problems.len() > known_problems {
         problems.push(format!(
             "{REQUIREMENTS_FILE} cannot be installed; install it in a virtual environment and \
@@ -196,7 +200,7 @@ mod tests {
         let flags = Program {
             packages: vec!["six".into()],
             env: vec!["A=$(B)".into()],
-            export: Export::None,
+            export: Some(Export::None),
             volume: vec!["sets:/data:ro".into()],
             secret: vec!["hub".into()],
             node_selector: vec!["zone=a".into()],

@@ -31,7 +31,7 @@ pub struct Program {
     #[arg(long, short)]
     pub module: Option<String>,
     /// How many nodes to train on. With MIN:MAX, the training shrinks and grows with the available
-    /// nodes.
+    /// nodes. In a Slurm job, all means its nodes.
     #[arg(long, short = 'N', visible_alias = "nnodes", value_name = "N")]
     pub nodes: Option<String>,
     /// Processes per node: a number, gpu (one per GPU), cpu (one per core), or auto (gpu if there
@@ -83,9 +83,9 @@ pub struct Program {
     #[arg(long, value_name = "FILE")]
     pub env_file: Vec<PathBuf>,
     /// Which environment variables to forward to the program. Secrets and machine-specific
-    /// variables are not forwarded.
-    #[arg(long, value_enum, default_value_t, ignore_case = true, value_name = "WHICH")]
-    pub export: Export,
+    /// variables are not forwarded. [default: training; in a Slurm job, the script's variables]
+    #[arg(long, value_enum, ignore_case = true, value_name = "WHICH")]
+    pub export: Option<Export>,
     /// An environment variable, such as HF_TOKEN, to forward in a Secret that is deleted with the
     /// job. A lower-case name is an existing Secret, whose keys become variables.
     #[arg(long, value_name = "VARIABLE|SECRET")]
@@ -177,6 +177,13 @@ pub struct Program {
     pub dry_run: bool,
     #[command(flatten)]
     pub search: Search,
+}
+
+impl Program {
+    /// Returns the valid variables of `--env` and `--env-file`.
+    pub fn given_variables(&self) -> Vec<(String, String)> {
+        crate::variables::read(&self.env, &self.env_file, &mut Vec::new())
+    }
 }
 
 pub const SEARCH_OPTIONS_HEADING: &str = "Options for a search";

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::environment::Shell;
 use crate::error::Error;
 use crate::local_packages::LocalPackages;
 use crate::training::prepare_environment;
@@ -27,7 +28,8 @@ pub fn environment(
     notify: &dyn Fn(&str),
 ) -> Result<ServiceEnvironment, Error> {
     let mut problems = Vec::new();
-    let found = environment::find(flags, Some("python"), directory, false, &mut problems);
+    let shell = Shell { python: Some("python"), ..Shell::default() };
+    let found = environment::find(flags, shell, directory, false, &mut problems);
     if !problems.is_empty() {
         return Err(Error::InvalidOptions(problems));
     }

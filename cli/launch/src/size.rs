@@ -109,6 +109,11 @@ impl ChosenGpus {
         let is_choice = list.split(',').all(is_gpu) && count as u64 <= node.gpus;
         is_choice.then_some(Self { variable, list, count })
     }
+
+    /// Whether they are all GPUs of `node`.
+    pub(crate) fn is_all(&self, node: Node) -> bool {
+        self.count as u64 == node.gpus
+    }
 }
 
 /// Where the number of GPUs comes from.
@@ -257,8 +262,10 @@ fn parse_node_range(text: &str, problems: &mut Vec<String>) -> RangeInclusive<u3
     match (min.parse(), max.parse()) {
         (Ok(min @ 1..), Ok(max @ ..=MAX_COUNT)) if min <= max => min..=max,
         _ => {
+            let note =
+                if text == "all" { "; all is for the allocation of a Slurm job" } else { "" };
             problems.push(format!(
-                "--nodes {text}: write a number from 1 to {MAX_COUNT}, or a range such as 2:8"
+                "--nodes {text}: write a number from 1 to {MAX_COUNT}, or a range such as 2:8{note}"
             ));
             1..=1
         }

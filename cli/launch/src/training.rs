@@ -6,7 +6,8 @@ use muster_machine::PREFERRED_GPUS_VARIABLE;
 use muster_model::{JobOrigin, NameError, is_dns1035_label};
 
 use crate::attachments::Attachments;
-use crate::environment::{self, ResolvedEnvironment};
+use crate::batch_script::{self, BatchScript};
+use crate::environment::{self, ResolvedEnvironment, Shell};
 use crate::error::Error;
 use crate::limits::Limits;
 use crate::manifest::TrainingSpec;
@@ -28,6 +29,8 @@ pub struct Request<'a> {
     pub deletes_itself: bool,
     /// Whether the client ends after the submission, and so shows none of the job's events.
     pub is_detached: bool,
+    /// The script of the Slurm job in whose allocation the program runs, if any.
+    pub script: Option<BatchScript<'a>>,
 }
 
 /// What is known about the cluster that will run the program.
@@ -47,7 +50,22 @@ pub fn build(
     notify: &dyn Fn(&str),
     describe: &dyn Fn(&str),
 ) -> Result<TrainingSpec, Error> {
-    let Request { flags, workdir, deletes_itself, is_detached } = request;
+    let Some(script) = request.script else {
+        return from_flags(request, cluster, notify, describe);
+    };
+    let flags = &script.resolve_nodes(request.flags);
+    let mut training = from_flags(Request { flags, ..request }, cluster, notify, describe)?;
+    script.adapt(&mut training, flags, notify);
+    Ok(training)
+}
+
+fn from_flags(
+    request: Request<'_>,
+    cluster: Cluster<'_>,
+    notify: &dyn Fn(&str),
+    describe: &dyn Fn(&str),
+) -> Result<TrainingSpec, Error> {
+    let Request { flags, workdir, deletes_itself, is_detached, script } = request;
     let Cluster { nodes: cluster_nodes, known, is_shared } = cluster;
     let mut problems = Vec::new();
     let directory = workdir.unwrap_or(Path::new("."));
@@ -68,12 +86,12 @@ pub fn build(
     let sized_nodes =
         if cluster_nodes.is_empty() { &known.unnamed_nodes[..] } else { cluster_nodes };
     let sizes = selection.sizes(sized_nodes);
-    let is_local = is_shared
-        && !cluster_nodes.is_empty()
-        && cluster_nodes.iter().all(LabelledNode::is_this_machine);
+    let is_local = is_shared && are_like_this_machine(cluster_nodes, script);
     let vendor = selection.gpu_vendor;
     let chosen = if is_local { ChosenGpus::of_shell(cluster_nodes[0].size, vendor) } else { None };
     let are_slices = selection.has_slices(sized_nodes);
+    // Slurm sets the variable to all of the job's GPUs, which is no choice.
+    let chosen = chosen.filter(|chosen| script.is_none() || !chosen.is_all(cluster_nodes[0].size));
     let default_gpus = DefaultGpus::of(flags, known.default_gpus.as_deref(), &sizes)
         .narrow(are_slices, chosen.as_ref());
     if let Some(fault) = selection.gpu_fault(&default_gpus.apply(flags), cluster_nodes) {
@@ -95,7 +113,8 @@ pub fn build(
     let limits = Limits::read(flags, &mut problems).with_self_deletion(deletes_itself);
     // Ray itself needs Python, whatever its driver is.
     let interpreter = program.interpreter().or(flags.ray.then_some("python3"));
-    let resolved = environment::find(flags, interpreter, &directory, is_shared, &mut problems);
+    let shell = Shell { python: interpreter, is_batch_script: script.is_some() };
+    let resolved = environment::find(flags, shell, &directory, is_shared, &mut problems);
     if !problems.is_empty() {
         return Err(Error::InvalidOptions(problems));
     }
@@ -112,7 +131,8 @@ pub fn build(
     }
 
     let is_own_environment = is_shared && resolved.is_host();
-    let rules = Rules { export: flags.export, directory: &directory, is_local, is_own_environment };
+    let export = batch_script::export(flags, script);
+    let rules = Rules { export, directory: &directory, is_local, is_own_environment };
     let env = all_variables(given, &attachments, chosen, rules, notify, describe);
 
     let is_rebuilt = resolved.prefix.is_some();
@@ -153,6 +173,11 @@ pub fn build(
         // flags.
         origin: if flags.dry_run { JobOrigin::Manifest } else { JobOrigin::CommandLine },
     })
+}
+
+/// Whether this machine's variables hold on the nodes. A batch script sets them for its nodes.
+fn are_like_this_machine(nodes: &[LabelledNode], script: Option<BatchScript<'_>>) -> bool {
+    !nodes.is_empty() && (script.is_some() || nodes.iter().all(LabelledNode::is_this_machine))
 }
 
 fn warn_about_slices(are_slices: bool, size: &Size, notify: &dyn Fn(&str)) {

@@ -157,5 +157,6 @@ pub(crate) fn endpoint(addresses: &Addresses, advertised: Option<&str>) -> Endpo
         grpc_serves_http: addresses.grpc_serves_http,
         gateway: addresses.gateway.clone(),
         arguments: Vec::new(),
+        slurm_job: muster_slurm::current_job(),
     }
 }

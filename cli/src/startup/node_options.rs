@@ -82,6 +82,7 @@ pub(crate) fn agent_config(
         cut_off: node.cut_off_after.unwrap_or_default(),
         witness_port: node.witness_port,
         variables: variables(),
+        inheritance: None,
     })
 }
 
@@ -146,7 +147,7 @@ pub(crate) fn image_map(data: &Path, explicit: Option<&Path>) -> Option<std::pat
     explicit.map(Path::to_path_buf).or_else(|| default_path.is_file().then_some(default_path))
 }
 
-fn variables() -> Vec<(String, String)> {
+pub(crate) fn variables() -> Vec<(String, String)> {
     let text = |value: std::ffi::OsString| value.into_string().ok();
     std::env::vars_os().filter_map(|(name, value)| Some((text(name)?, text(value)?))).collect()
 }

@@ -72,6 +72,24 @@ pub(crate) async fn supervise_until(
         }
     }
 
+    exit_of(stopped)
+}
+
+/// Runs until `work`, which handles signals itself, has ended or an essential task fails. Then
+/// shuts down gracefully.
+pub(crate) async fn supervise_work(
+    mut supervisor: Supervisor,
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<ExitCode, Failure> {
+    let stopped = tokio::select! {
+        result = work => result.map(|()| Stopped::Requested),
+        failed = supervisor.failed() => Ok(failed),
+    };
+    supervisor.stop(SHUTDOWN_TIMEOUT).await;
+    exit_of(stopped?)
+}
+
+fn exit_of(stopped: Stopped) -> Result<ExitCode, Failure> {
     match stopped {
         Stopped::Requested => Ok(ExitCode::SUCCESS),
         Stopped::TaskEnded { task, reason } if task == MEMBERSHIP_TASK.name => {

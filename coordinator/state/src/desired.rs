@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::ArrayIndexes;
 use muster_model::annotations::{ARRAY, INTERRUPTED};
 use muster_model::steps::RESTART_ATTEMPT;
 use muster_model::{
-    AfterStop, EnvTemplate, Fence, GangSpec, OutputsSource, Rank, Recovery, StoreAccess, Template,
-    VolumeSource, Watcher,
+    AfterStop, EnvTemplate, Fence, GangSpec, OutputsSource, Rank, Recovery, RunList, StoreAccess,
+    Template, VolumeSource, Watcher,
 };
+use muster_model::{AllocationEnd, ArrayIndexes};
 use muster_model::{
     GangPhase, GenerationContext, JobDeadline, JobId, LaunchSpec, Millis, NodeId, ObjectMeta,
     ReplicaId, ReplicaPhase, Timestamp, TrainingOrder,
@@ -113,6 +113,15 @@ impl State {
         job.manifest().is_ok_and(|manifest| manifest.annotation(INTERRUPTED) == Some(&generation))
     }
 
+    /// Whether a job is suspended because its Slurm allocation ends.
+    fn is_allocation_ending(&self, id: JobId) -> bool {
+        let Some(job) = self.job(id).filter(|job| job.gang.run_policy.suspend) else {
+            return false;
+        };
+        let end = |manifest: &_| AllocationEnd::of(manifest, job.spec_generation);
+        job.manifest().is_ok_and(|manifest| end(&manifest).is_some())
+    }
+
     /// Returns the deadline of a running gang that asks for a signal before it.
     pub(crate) fn signal_deadline(&self, id: JobId) -> Option<JobDeadline> {
         let spec = &self.job(id)?.gang;
@@ -125,17 +134,21 @@ impl State {
         Some(timer.map_or(JobDeadline::Never, |timer| JobDeadline::At(timer.at)))
     }
 
-    /// Returns how long before SIGTERM a replica that is preempted, or vacates a GPU, gets the
-    /// signal that its job asks for.
+    /// Returns how long before SIGTERM a replica that is preempted, vacates a GPU or loses its
+    /// allocation gets the signal that its job asks for.
     fn signal_lead(&self, id: ReplicaId, replica: &Replica) -> Option<Millis> {
         let is_preempted_index = replica.index_phase()
             == Some(IndexPhase::Stopping { cause: IndexStop::Preempted, grace: None });
         let gang = self.gang(id.job)?;
-        if gang.preemption.is_none() && !gang.health.is_vacating && !is_preempted_index {
-            return None;
-        }
         let job = self.job(id.job).filter(|job| job.deleting.is_none())?;
         let signal = job.gang.role(replica.role).pod.options().signal().ok()??;
+        let is_displaced = gang.preemption.is_some()
+            || gang.health.is_vacating
+            || is_preempted_index
+            || self.is_allocation_ending(id.job);
+        if !is_displaced {
+            return None;
+        }
         gang.stop_grace.is_none().then(|| signal.before.min(MAX_SIGNAL_LEAD))
     }
 
@@ -374,6 +387,7 @@ impl State {
         self.adapt_to_restart(job, replica, &mut launch_role);
         let sources = self.sources_of_mounts(job, &role.pod);
         OutputsSource::set(&sources, &mut launch_role.pod.annotations);
+        RunList::set(&self.lists_of_mounts(job, &role.pod), &mut launch_role.pod.annotations);
         for volume in &mut launch_role.pod.volumes {
             // Admission does not know the uid of the job that downloads a model for itself.
             if let VolumeSource::Model(model) = &mut volume.source

@@ -18,10 +18,10 @@ pub use inputs::{InputCopy, Inputs};
 pub use logs::{Entry, LogChunk, LogError, LogQuery, LogStream, Stamp, Stream};
 pub use muster_agent_core::{Observation, Update};
 pub(crate) use process::{
-    ACCOUNTS_DIR, CLAIMS, KERNELS_DIR, KernelCache, LIST_FILE, MERGE_REQUEST_PREFIX, MODELS_DIR,
-    ORPHANS_DIR, highest_account, moved_list, release_copy,
+    ACCOUNTS_DIR, CLAIMS, KEPT_DIR, KERNELS_DIR, KernelCache, LIST_FILE, MERGE_REQUEST_PREFIX,
+    MODELS_DIR, ORPHANS_DIR, highest_account, moved_list, release_copy,
 };
-pub use process::{Config, Error, ProcessRuntime, ShimCommand};
+pub use process::{Config, Error, Inheritance, ProcessRuntime, ShimCommand};
 
 /// Returns the name that the `/var/tmp` of a replica has among the job's kept files.
 pub(crate) fn var_tmp_folder(replica: &str) -> String {

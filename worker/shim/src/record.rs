@@ -84,6 +84,10 @@ pub const OVERLAYS_DIR: &str = "overlays";
 pub const EXIT_SPARE_FILE: &str = ".exit.spare";
 const EXIT_SPARE_BYTES: usize = 4096;
 
+/// Precedes the names of [`NodeFacts::inherited`] in the shim's own environment, through which it
+/// gets them without a file.
+pub const INHERITED_PREFIX: &str = "MUSTER_INHERITED_";
+
 /// Far more than a launch specification, which fits into one message of the coordinator.
 const MAX_RECORD_BYTES: u64 = 256 << 20;
 /// In [`TRAINING_DIR`]: the journal of a run in place, and the changed sources that it has read.
@@ -306,6 +310,15 @@ impl Launch {
             GpuVendor::Amd => Cards::Amd(minors),
         }
     }
+}
+
+/// Returns the variables that this process has received under [`INHERITED_PREFIX`].
+pub(crate) fn inherited_variables() -> Vec<(String, String)> {
+    let inherited = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
+        let name = name.to_str()?.strip_prefix(INHERITED_PREFIX)?.to_owned();
+        Some((name, value.into_string().ok()?))
+    };
+    std::env::vars_os().filter_map(inherited).collect()
 }
 
 /// Writes a file atomically, readable by its owner only.

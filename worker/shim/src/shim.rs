@@ -68,9 +68,10 @@ fn serve(
     // Do not keep any file system busy.
     chdir("/")?;
 
-    let launch: Launch = record::read(directory, LAUNCH_FILE)?.ok_or_else(|| {
+    let mut launch: Launch = record::read(directory, LAUNCH_FILE)?.ok_or_else(|| {
         io::Error::new(io::ErrorKind::NotFound, format!("{LAUNCH_FILE} does not exist"))
     })?;
+    launch.node.inherited = record::inherited_variables();
     let _presence = crate::leases::announce_presence(directory);
     // The sockets are created before any change of user, so that the job cannot replace them.
     let execs = Execs::listen(directory);

@@ -175,6 +175,11 @@ impl<'a> PodOptions<'a> {
         names.filter(|name| !matches!(*name, "" | "." | "..") && !name.contains('/'))
     }
 
+    /// The id of the variables that the pod inherits from the shell that submitted it.
+    pub fn inherits(self) -> Option<&'a str> {
+        self.text(keys::INHERITS)
+    }
+
     /// The uid of the job whose trial folder this pod's starts as a copy of.
     pub fn parent_job(self) -> Option<&'a str> {
         self.text(keys::PARENT_JOB)

@@ -369,6 +369,13 @@ keys! {
         description: "Set by `muster run`: the folders of the machine's `/tmp` that the project's \
             files name. The node warns if a private `/tmp` hides them.",
     }
+    INHERITS = "muster.dev/inherits" {
+        scopes: POD,
+        value_type: ValueType::Text,
+        default: "",
+        description: "Set in a Slurm job: names the script's variables, which agents hold in \
+            memory.",
+    }
     RUN = "muster.dev/run" {
         scopes: SUBMITTED,
         value_type: ValueType::Text,
@@ -389,6 +396,12 @@ keys! {
         default: "",
         description: "Set by `muster run`: the `metadata.generation` in which \
             [Ctrl-C](training/running.md#signals) suspended the job.",
+    }
+    ALLOCATION_END = "muster.dev/allocation-end" {
+        scopes: &[Scope::Job],
+        value_type: ValueType::Text,
+        default: "",
+        description: "Set in a Slurm job: when and why Muster suspended the run.",
     }
     AFTER = "muster.dev/after" {
         scopes: &[Scope::Job],

@@ -1,5 +1,6 @@
 //! `muster run`: submits jobs, follows them, and exits with their result.
 
+mod allocation;
 pub(crate) mod args;
 pub(crate) mod argument_order;
 pub(super) mod attachments;
@@ -31,6 +32,8 @@ use std::time::Duration;
 use muster_client::api::applied::Outcome;
 use muster_client::{Client, api};
 use muster_kinds::parse_documents;
+use muster_launch::attachments::Attachments;
+use muster_launch::manifest::TrainingSpec;
 use muster_launch::search::SearchSpec;
 use muster_launch::threads;
 use muster_model::ErrorCode;
@@ -61,6 +64,7 @@ use crate::output::{
 };
 use crate::project::fetched;
 use crate::runs::history::RunHistory;
+use crate::slurm::choice::Work;
 use crate::target::{Target, get_request};
 
 /// What the jobs of a submission are made from.
@@ -76,6 +80,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     }
 
     if let Some(run) = &args.from {
+        let global = &allocation::select(global, args, Work::Repetition(run))?;
         return Box::pin(repeat::run(global, args, run)).await;
     }
 
@@ -99,6 +104,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         return Ok(ExitCode::SUCCESS);
     }
 
+    let global = &allocation::select(global, args, Work::Program(&args.program))?;
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
     if search.is_none() && !args.verbose {
@@ -130,32 +136,58 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         );
     }
 
-    let name = args.program.name.as_deref();
     if args.program.pty {
-        return pty::run(&client, global, training, name).await;
+        return pty::run(&client, global, training, args.program.name.as_deref()).await;
     }
 
     let recording = Recording::of_program(&client, global, &args.workspace, &training).await;
     let submit = async {
-        let attachments = training.attachments.clone();
-        let Some(run) = &args.resume else {
-            let created = rerun::create(&client, global, training, name).await?;
-            attachments::create_or_delete_job(&attachments, &client, &created.job).await?;
-            recording.attach(&client, std::slice::from_ref(&created.job)).await;
-            return Ok(vec![created.finish(&client, global).await]);
-        };
-        let request = args.workspace_request();
-        let jobs =
-            resume::program(&client, global, training, run.as_deref(), name, request).await?;
-        for job in &jobs {
-            attachments::create(&attachments, &client, job).await?;
+        match &global.slurm {
+            Some(session) => {
+                Box::pin(allocation::submit(session, &client, global, args, training, &recording))
+                    .await
+            }
+            None => submit_program(&client, global, args, training, &recording).await,
         }
-        recording.attach(&client, &jobs).await;
-        Ok(jobs)
     };
 
     let origin = Origin::Files(Source::Program);
     Box::pin(submit_and_follow(&reconnect, &client, args, origin, submit)).await
+}
+
+/// Creates the job of a program, or continues a run for `--resume`.
+async fn submit_program(
+    client: &Client,
+    global: &Global,
+    args: &Run,
+    training: TrainingSpec,
+    recording: &Recording,
+) -> Result<Vec<api::Ref>, Failure> {
+    let name = args.program.name.as_deref();
+    let attachments = training.attachments.clone();
+    let Some(run) = &args.resume else {
+        let created = rerun::create(client, global, training, name).await?;
+        attachments::create_or_delete_job(&attachments, client, &created.job).await?;
+        recording.attach(client, std::slice::from_ref(&created.job)).await;
+        return Ok(vec![created.finish(client, global).await]);
+    };
+    let request = args.workspace_request();
+    let jobs = resume::program(client, global, training, run.as_deref(), name, request).await?;
+    attach_to_resumed(client, &jobs, &attachments, recording).await?;
+    Ok(jobs)
+}
+
+async fn attach_to_resumed(
+    client: &Client,
+    jobs: &[api::Ref],
+    attachments: &Attachments,
+    recording: &Recording,
+) -> Result<(), Failure> {
+    for job in jobs {
+        attachments::create(attachments, client, job).await?;
+    }
+    recording.attach(client, jobs).await;
+    Ok(())
 }
 
 /// Carries out `--dry-run` for manifests.
@@ -209,6 +241,7 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
         experiment::prepare_search(&mut manifests)?;
     }
 
+    let global = &allocation::select(global, args, Work::Manifests(&manifests))?;
     let request = args.workspace_request();
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
@@ -255,6 +288,7 @@ async fn submit_and_follow(
     submit: impl Future<Output = Result<Vec<api::Ref>, Failure>>,
 ) -> Result<ExitCode, Failure> {
     let interrupts = Interrupts::listen()?;
+    let mut stop = allocation::Stop::listen(&reconnect.global)?;
     // Without --detach, the first interrupt suspends the jobs once they are submitted; the second
     // one exits.
     let interrupted = interrupts.reached(if args.detach { 1 } else { 2 });
@@ -292,9 +326,19 @@ async fn submit_and_follow(
         return Ok(ExitCode::SUCCESS);
     }
 
+    if let Some(stop) = &mut stop {
+        stop.note_checkpoints(client, &jobs).await?;
+    }
     let mut client = client.clone();
     let ended = follow(reconnect, &mut client, &jobs, args, interrupts.clone()).await?;
     let client = &client;
+    if let Some(stop) = stop
+        && Box::pin(stop.handle(client, &jobs, &ended, args.requeue)).await?
+    {
+        // The runs are unfinished, so nothing is fetched or deleted.
+        report(&jobs, &ended, &vec![None; jobs.len()], args.output.output)?;
+        return Ok(ExitCode::from(EXIT_JOB_FAILED));
+    }
     for (job, ended) in jobs.iter().zip(&ended) {
         let is_interrupted = matches!(ended, Ended::Interrupted);
         if is_interrupted || matches!(origin, Origin::Files(Source::Program)) {
@@ -354,6 +398,9 @@ async fn submit_and_follow(
 async fn show_link(client: &Client, global: &Global, job: &api::Ref) {
     let object = client.get(get_request(&job.kind, &job.namespace, &job.name)).await;
     let number = object.ok().and_then(|object| object.summary?.run_number);
+    if let Some((session, number)) = global.slurm.as_ref().zip(number) {
+        return allocation::announce(session, job, number);
+    }
     let run = number.map(|number| format!("this is {}@{number}; ", job.name)).unwrap_or_default();
     let command = format!("muster web {}{}", node_files::namespace_option(job), job.name);
     print_message(match super::web::permanent_link(global, job) {
@@ -567,7 +614,7 @@ impl Ended {
                 u8::try_from(summary.exit_code).unwrap_or(EXIT_JOB_FAILED)
             }
             Self::Succeeded(_) => 0,
-            Self::Failed(_) | Self::Gone => EXIT_JOB_FAILED,
+            Self::Failed(_) | Self::Gone | Self::Displaced(_) => EXIT_JOB_FAILED,
             Self::Interrupted => EXIT_INTERRUPTED,
         }
     }

@@ -10,8 +10,18 @@ use crate::args::Global;
 use crate::exit::Failure;
 
 /// The options of `muster run` that do not apply to a search.
-const HIDDEN_OPTIONS: [&str; 9] =
-    ["files", "from", "no_record", "array", "pty", "ray", "resume", "exit_code", "verbose"];
+const HIDDEN_OPTIONS: [&str; 10] = [
+    "requeue",
+    "files",
+    "from",
+    "no_record",
+    "array",
+    "pty",
+    "ray",
+    "resume",
+    "exit_code",
+    "verbose",
+];
 
 /// `muster search`
 #[derive(Debug, Args)]

@@ -44,7 +44,7 @@ impl Host {
     }
 }
 
-fn own_name() -> String {
+pub(crate) fn own_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 

@@ -10,6 +10,7 @@ use muster_client::{
 };
 use muster_kinds::{CommonStatus, ResourceStatus, timestamp};
 use muster_model::finding::FindingKind;
+use muster_model::{AllocationEnd, ObjectMeta};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -45,6 +46,8 @@ pub(crate) enum Ended {
     Gone,
     /// The user pressed Ctrl-C.
     Interrupted,
+    /// The job was suspended, because its Slurm allocation ends.
+    Displaced(AllocationEnd),
 }
 
 /// Follows one job.
@@ -71,6 +74,8 @@ pub(crate) struct Follower {
     findings: News,
     interrupts: Interrupts,
     interrupted: bool,
+    /// What has suspended the job, if that is the end of its Slurm allocation.
+    allocation_end: Option<AllocationEnd>,
 }
 
 /// Why watching ended before the job did.
@@ -110,6 +115,7 @@ impl Follower {
             findings: News::default(),
             interrupts,
             interrupted: false,
+            allocation_end: None,
         }
     }
 
@@ -328,6 +334,8 @@ impl Follower {
             {
                 self.status_bar.lock().await.print_message(&format!("{}{reason}", self.prefix));
             }
+            self.allocation_end =
+                if summary.is_suspended() { allocation_end(&json)? } else { None };
             self.summary = summary;
             self.show().await;
         }
@@ -406,6 +414,7 @@ impl Follower {
         let released = self.summary.gang_stage() == Some(GangStage::Released);
         match self.summary.phase() {
             Some(JobPhase::Suspended) if self.interrupted && released => Some(Ended::Interrupted),
+            Some(JobPhase::Suspended) if released => self.allocation_end.map(Ended::Displaced),
             Some(JobPhase::Succeeded) if released && logs_ended => {
                 Some(Ended::Succeeded(self.summary.clone()))
             }
@@ -458,6 +467,11 @@ fn restart_reason(job: &[u8]) -> Result<Option<String>, Failure> {
     let conditions = CommonStatus::of(&decode(job)?)?.conditions;
     let restarting = conditions.iter().find(|condition| condition.kind == "Restarting");
     Ok(restarting.and_then(|restarting| restarting.message.lines().next()).map(str::to_owned))
+}
+
+fn allocation_end(job: &[u8]) -> Result<Option<AllocationEnd>, Failure> {
+    let job: Value = decode(job)?;
+    Ok(job.generation().and_then(|generation| AllocationEnd::of(&job, generation)))
 }
 
 /// Sleeps until a deadline, or forever if there is none.
@@ -572,6 +586,7 @@ impl Ended {
                 )
             }
             Self::Gone => format!("{name} was deleted"),
+            Self::Displaced(_) => format!("{name} has not finished, and is suspended"),
             Self::Interrupted => format!("stopped following {name}"),
         }
     }
@@ -582,6 +597,7 @@ impl Ended {
             Self::Succeeded(summary) => (JobPhase::Succeeded.as_str(), Some(summary)),
             Self::Failed(summary) => (JobPhase::Failed.as_str(), Some(summary)),
             Self::Gone => ("Deleted", None),
+            Self::Displaced(_) => (JobPhase::Suspended.as_str(), None),
             Self::Interrupted => ("Interrupted", None),
         };
         json!({

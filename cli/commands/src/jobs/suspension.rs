@@ -2,8 +2,8 @@
 
 use muster_client::Client;
 use muster_kinds::Resource;
-use muster_model::annotations::INTERRUPTED;
-use muster_model::{ErrorCode, ObjectMeta};
+use muster_model::annotations::{ALLOCATION_END, INTERRUPTED};
+use muster_model::{AllocationEnd, ErrorCode, ObjectMeta};
 use serde_json::Value;
 
 use crate::cluster::edit::edit;
@@ -30,6 +30,22 @@ pub(crate) async fn interrupt(
         // The suspension changes the spec, and so starts the next generation.
         if let Some(generation) = job.generation() {
             job.set_annotation(INTERRUPTED, (generation + 1).to_string());
+        }
+        apply(job, target, true)
+    };
+    edit(client, namespace, target, change).await.map(|_| ())
+}
+
+/// Suspends a job because its Slurm allocation ends.
+pub(crate) async fn end_allocation(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+    end: AllocationEnd,
+) -> Result<(), Failure> {
+    let change = |job: &mut Value| {
+        if let Some(generation) = job.generation() {
+            job.set_annotation(ALLOCATION_END, end.annotation(generation + 1));
         }
         apply(job, target, true)
     };

@@ -40,6 +40,11 @@ impl TrainingStatus {
         self.folder.is_absolute()
     }
 
+    /// Whether the program would save a checkpoint if it were suspended now.
+    pub(crate) fn can_save(&self) -> bool {
+        self.uses_module() && self.generations.last().is_some_and(|last| last.last_step.is_some())
+    }
+
     /// Whether the last generation is known not to have asked for a checkpoint to resume from.
     pub(crate) fn has_ignored_checkpoints(&self) -> bool {
         // Generations are recorded from the first call of `muster.init`.

@@ -14,7 +14,7 @@ use muster_trust::{Identity, JoinToken, Subject};
 use thiserror::Error;
 
 use super::environments::EnvironmentOptions;
-use crate::runtime::ShimCommand;
+use crate::runtime::{Inheritance, ShimCommand};
 
 /// Why a configuration cannot be used.
 #[derive(Debug, Error)]
@@ -130,6 +130,8 @@ pub struct Config {
     pub shim: ShimCommand,
     /// The agent's environment variables. Replicas inherit some of them.
     pub variables: Vec<(String, String)>,
+    /// What replicas inherit from the script, if the agent runs in a Slurm job.
+    pub inheritance: Option<Arc<Inheritance>>,
 }
 
 impl Config {

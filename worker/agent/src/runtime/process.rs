@@ -14,6 +14,7 @@ mod downloads;
 mod folder;
 mod gpu_access;
 mod index_hint;
+mod inheritance;
 mod inputs;
 mod isolation;
 mod kept_tmp;
@@ -63,11 +64,13 @@ pub use adopt::Error;
 pub(crate) use bases::release as release_copy;
 pub use config::{Config, ShimCommand};
 pub(crate) use directory::{ACCOUNTS_DIR, highest_account};
+pub use inheritance::Inheritance;
 pub(crate) use kernels::{KERNELS_DIR, KernelCache};
 pub(crate) use merge::MERGE_REQUEST_PREFIX;
 pub(crate) use merge::moved::{LIST_FILE, moved_list};
 pub(crate) use models::MODELS_DIR;
 use muster_machine::GpuOffer;
+pub(crate) use observed_run::KEPT_DIR;
 pub(crate) use orphans::ORPHANS_DIR;
 use replica::Origin;
 use shared::Shared;
@@ -206,13 +209,7 @@ impl Runtime for ProcessRuntime {
         if !is_safe || !data.folder_of(&query.job).exists() {
             self.shared.logs(query)?;
         }
-        // A job that ran before the node began to isolate users has no account.
-        let account = self.account(&query.job).unwrap_or_else(Account::anonymous);
-        let is_confined = self.shared.config.isolates_users && account.uid != 0;
-        let rights = is_confined.then(|| isolation::file_rights(data, &query.job, account));
-        let folder =
-            folder::working_folder(data, &query.job, submitted).map_err(LogError::Folder)?;
-        Ok(WorkingFolder { rights, ..folder })
+        isolation::working_folder(&self.shared, &query.job, submitted).map_err(LogError::Folder)
     }
 
     fn copy_records(&self, job: &Uid, path: &Path) -> io::Result<CopyRecords> {

@@ -59,7 +59,9 @@ impl Options {
                 portable: vec![("HOME".into(), "/tmp".into())],
                 host: Vec::new(),
                 agent: Vec::new(),
+                inherited: Vec::new(),
             },
+            inheritance: None,
             gpus: GpuOffer {
                 indices: (!self.gpus.is_empty())
                     .then(|| ("nvidia.com/gpu".into(), self.gpus.clone()))

@@ -5,11 +5,12 @@
 //! 1. the marker of the replica ([`super::MARKER_VARIABLE`]);
 //! 2. `PATH` with the image's environment in front, and the portable variables of the agent; in a
 //!    container of its own image only the network variables ([`super::network_variables`]);
-//! 3. the host variables of the agent, when the image is mapped to no environment;
+//! 3. the host variables of the agent, when the image is mapped to no environment, and those that
+//!    the replica inherits from a Slurm job's script;
 //! 4. the variables of the image's environment;
 //! 5. what the manifest sets: the entries of `envFrom`, then `env` in its order, where `$(NAME)`
 //!    expands to a variable that is defined before it, in any layer;
-//! 6. what the job kind injects, except where it yields to the manifest (`user_wins`);
+//! 6. what the job kind injects, except where it yields to the user's values (`user_wins`);
 //! 7. `MUSTER_*`, which tell a program where it runs;
 //! 8. the visible GPUs: their indices, or nothing on a node that has GPUs for other replicas.
 //!
@@ -65,6 +66,10 @@ pub struct NodeFacts {
     /// Variables by which programs find this node's agent.
     #[serde(default)]
     pub agent: Vec<(String, String)>,
+    /// The variables of the script that has submitted the job. They may be secret, and so are never
+    /// stored.
+    #[serde(skip)]
+    pub inherited: Vec<(String, String)>,
 }
 
 /// The environment that an image maps to on this node.
@@ -127,6 +132,7 @@ pub fn value_of<'e>(environment: &'e [(String, String)], name: &str) -> Option<&
 /// the generation was opened without.
 pub fn compose(inputs: &Inputs<'_>) -> Result<Vec<(String, String)>, Error> {
     let mut layers = Layers::default();
+    let mut given = Vec::new();
     layers.set(MARKER_VARIABLE, inputs.marker);
     if inputs.toolbox.in_container || inputs.toolbox.is_root {
         layers.set_all(&network_variables(&inputs.node.portable));
@@ -137,10 +143,12 @@ pub fn compose(inputs: &Inputs<'_>) -> Result<Vec<(String, String)>, Error> {
         if inputs.toolbox.path_prefix.is_empty() {
             layers.set_all(&inputs.node.host);
         }
+        layers.set_all(&inputs.node.inherited);
+        given.extend(inputs.node.inherited.iter().map(|(name, _)| name.clone()));
     }
     layers.set_all(&inputs.toolbox.variables);
-    let manifest = set_manifest_variables(inputs, &mut layers)?;
-    set_injected_variables(inputs, &manifest, &mut layers)?;
+    given.extend(set_manifest_variables(inputs, &mut layers)?);
+    set_injected_variables(inputs, &given, &mut layers)?;
     set_muster_variables(inputs, &mut layers);
     set_gpu_variables(inputs, &mut layers);
     bypass_proxy(inputs, &mut layers);
@@ -212,7 +220,7 @@ fn set_manifest_variables(inputs: &Inputs<'_>, layers: &mut Layers) -> Result<Ve
 
 fn set_injected_variables(
     inputs: &Inputs<'_>,
-    manifest: &[String],
+    given: &[String],
     layers: &mut Layers,
 ) -> Result<(), Error> {
     use Variable::{FreePort, LeaderAddress, LeaderHost, ReportFolder, ReportUrl, StorePort};
@@ -220,7 +228,7 @@ fn set_injected_variables(
     let is_main = role.pod.main_container().name == inputs.container.name;
     let main_env = if is_main { role.main_env.as_slice() } else { &[] };
     for template in role.env.iter().chain(main_env) {
-        if template.user_wins && manifest.contains(&template.name) {
+        if template.user_wins && given.contains(&template.name) {
             continue;
         }
 

@@ -120,7 +120,7 @@ fn program_flags(args: &CreateNotebook) -> Program {
         volume: args.volume.clone(),
         env: args.env.clone(),
         env_file: args.env_file.clone(),
-        export: args.export,
+        export: Some(args.export),
         secret: args.secret.clone(),
         image: args.image.clone(),
         python: args.python.clone(),

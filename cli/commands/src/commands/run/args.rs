@@ -43,6 +43,10 @@ pub(crate) struct Run {
     /// the run of this program with the same arguments; the jobs of the manifests]
     #[arg(long, value_name = "RUN", conflicts_with_all = ["pty", "dry_run"])]
     pub(crate) resume: Option<Option<String>>,
+    /// In a Slurm job: after saving before the time limit, ask Slurm to run the whole script again,
+    /// which continues the run.
+    #[arg(long, conflicts_with_all = ["detach", "pty"])]
+    pub(crate) requeue: bool,
     /// Repeat a run, such as train@1, in a private workspace, with its recorded code, command,
     /// variables, packages and data.
     #[arg(long, value_name = "RUN")]

@@ -15,6 +15,7 @@ use muster_model::ObjectMeta;
 use muster_model::annotations::{FOLDER, JobOptions, WORKSPACE, Workspace};
 use muster_model::run_record::RunRecord;
 use muster_runs::configuration::{Configuration, initial_checkpoints};
+use muster_runs::earlier::EarlierRun;
 use muster_runs::resumption::ResumeTarget;
 use serde_json::Value;
 
@@ -57,21 +58,24 @@ pub(super) async fn program(
     let _lock = rerun::lock_names(global).await?;
     let target = Search::new(client, global, &training).find(word.or(explicit_name)).await?;
     match target {
-        ResumeTarget::Job(run) => run_again(client, global, training, run.job, request).await,
+        ResumeTarget::Job(run) => {
+            let earlier = earlier_run::prepare(client, run.job).await?;
+            run_again(client, global, training, earlier, request).await
+        }
         ResumeTarget::Saved(run) => Ok(vec![
             saved_run::continue_in_new_job(&run, client, global, training, explicit_name).await?,
         ]),
     }
 }
 
-async fn run_again(
+/// Updates a job whose ranks have stopped, and lets it run again.
+pub(super) async fn run_again(
     client: &Client,
     global: &Global,
     mut training: TrainingSpec,
-    job: api::Ref,
+    earlier: EarlierRun,
     request: Request<'_>,
 ) -> Result<Vec<api::Ref>, Failure> {
-    let earlier = earlier_run::prepare(client, job).await?;
     let options = JobOptions::of(&earlier.manifest);
     if let Some(directory) = options.submit_dir.filter(|path| *path != training.directory) {
         return Err(Failure::usage(format!(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use muster_client::{Client, api};
+use muster_launch::batch_script::{self, BatchScript};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::nodes::LabelledNode;
 use muster_launch::paths::make_relative;
@@ -54,13 +55,14 @@ pub(super) async fn prepare(
     let Ok(directory) = std::fs::canonicalize(args.workdir.as_deref().unwrap_or(Path::new(".")))
     else {
         // This reports the missing directory, together with all other problems.
-        return Ok((training(args, &nodes, &known, true)?, None));
+        return Ok((training(global, args, &nodes, &known, true)?, None));
     };
 
     let placement = Placement::find(client, global, &directory, args.workspace_request()).await?;
-    let mut training = training(args, &nodes, &known, placement.uses_local_files())?;
+    let mut training = training(global, args, &nodes, &known, placement.uses_local_files())?;
     if !recording::is_turned_off(&args.workspace) {
-        mentions::check(&mut training, &placement, args.program.export);
+        let export = batch_script::export(&args.program, batch_script(global));
+        mentions::check(&mut training, &placement, export);
     } else if placement.workspace == Workspace::Shared {
         training.turn_file_records_off();
     }
@@ -148,6 +150,7 @@ fn make_parent_absolute(word: &str, directory: &Path) -> String {
 
 /// Builds the training from the flags. `is_shared` is whether the nodes share this machine's files.
 fn training(
+    global: &Global,
     args: &Run,
     nodes: &[LabelledNode],
     known: &KnownNames,
@@ -158,9 +161,14 @@ fn training(
         workdir: args.workdir.as_deref(),
         deletes_itself: args.detach && args.rm,
         is_detached: args.detach,
+        script: batch_script(global),
     };
     let cluster = Cluster { nodes, known, is_shared };
     Ok(build(request, cluster, &|message| print_message(message), &routine::print)?)
+}
+
+fn batch_script(global: &Global) -> Option<BatchScript<'_>> {
+    global.slurm.as_ref().map(|session| session.script())
 }
 
 /// Prints the manifest for `--dry-run`. If a coordinator is running, it validates the manifest.
@@ -189,7 +197,7 @@ pub(super) async fn print(
     }
 
     let uses_local_files = placement.as_ref().is_none_or(Placement::uses_local_files);
-    let training = training(args, &cluster_nodes, &known, uses_local_files)?;
+    let training = training(global, args, &cluster_nodes, &known, uses_local_files)?;
     if !training.local_packages.is_empty() {
         print_message("warning: the manifest lacks the packages that are sent with the folder");
     }

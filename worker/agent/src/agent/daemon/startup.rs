@@ -385,6 +385,7 @@ fn runtime_config(
     runtime_config.isolates_users = config.isolates_users;
     runtime_config.cgroups = config.cgroups.clone();
     runtime_config.shim = config.shim.clone();
+    runtime_config.inheritance.clone_from(&config.inheritance);
     runtime_config
 }
 

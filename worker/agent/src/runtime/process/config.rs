@@ -18,7 +18,7 @@ pub(crate) const CLAIMS: &str = "claims";
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Configuration of the process runtime.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Config {
     /// The absolute path of the directory for replicas, their volumes and their logs. Only one
     /// agent may use it.
@@ -34,6 +34,8 @@ pub struct Config {
     pub shim: ShimCommand,
     /// What the node adds to every container's environment. Its facts about GPUs come from `gpus`.
     pub node: NodeFacts,
+    /// What replicas inherit from the script, if the agent runs in a Slurm job.
+    pub inheritance: Option<std::sync::Arc<super::Inheritance>>,
     /// The GPUs that may be allocated at first.
     pub gpus: GpuOffer,
     /// The size at which a log file is rotated, in bytes. Two files are kept for each replica and
@@ -98,7 +100,9 @@ impl Config {
                 portable: portable_variables(environment),
                 host: host_variables(environment),
                 agent: Vec::new(),
+                inherited: Vec::new(),
             },
+            inheritance: None,
             gpus: GpuOffer::default(),
             log_limit: MAX_LOG_FILE_BYTES,
             cgroups: CgroupOptions::default(),

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Instant;
 
-use muster_agent_core::launch;
+use muster_agent_core::launch::{self, NodeFacts};
 use muster_environments::{JobHistory, Users};
 use muster_machine::GpuOffer;
 use muster_model::package_pins::PackagePins;
@@ -23,8 +23,8 @@ use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_shim::machine::cgroup::{Cgroups, Limits};
 use muster_shim::machine::random;
 use muster_shim::record::{
-    self, ContainerPlan, GpuIsolation, ImagePlan, LAUNCH_FILE, LAYERS_DIR, Launch, LogPlan,
-    SHIM_LOG,
+    self, ContainerPlan, GpuIsolation, INHERITED_PREFIX, ImagePlan, LAUNCH_FILE, LAYERS_DIR,
+    Launch, LogPlan, SHIM_LOG,
 };
 use muster_shim::{Failure, names_file_in};
 use tokio::sync::oneshot;
@@ -33,6 +33,7 @@ use super::account::ReplicaAccount;
 use super::devices::Allocation;
 use super::directory;
 use super::gpu_access;
+use super::inheritance;
 use super::isolation;
 use super::kept_tmp;
 use super::kernels::KernelCache;
@@ -324,14 +325,24 @@ pub(super) async fn start_shim(
     shared: &Arc<Shared>,
     request: Request,
 ) -> Result<StartedShim, Failure> {
+    let inherited = inheritance::of_pod(&shared.config, &request.spec.role.pod).await?;
+    let mut node = shared.devices().describe(&shared.config.node);
+    if let Some(inheritance) = &shared.config.inheritance {
+        inheritance.apply(&mut node, inherited);
+    }
+
     let shared = Arc::clone(shared);
-    let started = tokio::task::spawn_blocking(move || create_replica(&shared, request));
+    let started = tokio::task::spawn_blocking(move || create_replica(&shared, request, node));
     started.await.unwrap_or_else(|panic| {
         Err(Failure::transient(format!("the preparation has failed: {panic}")))
     })
 }
 
-fn create_replica(shared: &Shared, mut request: Request) -> Result<StartedShim, Failure> {
+fn create_replica(
+    shared: &Shared,
+    mut request: Request,
+    node: NodeFacts,
+) -> Result<StartedShim, Failure> {
     let name = directory::name(&request.spec);
     let path = shared.data.replica(&name);
     // Where root is allowed, an image runs as its own user.
@@ -341,7 +352,7 @@ fn create_replica(shared: &Shared, mut request: Request) -> Result<StartedShim, 
         .any(|environment| matches!(environment.source, Source::Image(_) | Source::Engine { .. }));
     request.chosen.take_if(|chosen| chosen.allows_root && has_image);
     let cgroups = cgroups_of(shared, request.chosen.as_ref());
-    let result = try_create_replica(shared, request);
+    let result = try_create_replica(shared, request, node);
     if result.is_err() {
         cgroups.named(&name).remove();
         let _ = sweep::remove_directory(&path);
@@ -356,7 +367,11 @@ fn cgroups_of(shared: &Shared, chosen: Option<&ReplicaAccount>) -> Cgroups {
     }
 }
 
-fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, Failure> {
+fn try_create_replica(
+    shared: &Shared,
+    request: Request,
+    mut node: NodeFacts,
+) -> Result<StartedShim, Failure> {
     let Request { spec, environments, gpus, chosen, purpose } = request;
     let name = directory::name(&spec);
     let path = shared.data.replica(&name);
@@ -393,7 +408,6 @@ fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, 
     }
 
     let log = shared.data.log(&spec.job_uid, &spec.short_name, spec.fence.generation);
-    let mut node = shared.devices().describe(&shared.config.node);
     node.agent.extend(crate::bucket_identity::variable(shared.data.path(), &spec));
 
     let GpuOffer { cards, amd_devices, .. } = shared.devices().offer.clone();
@@ -443,8 +457,8 @@ fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, 
 
     record::write(&path, LAUNCH_FILE, &launch)
         .map_err(|error| failed("the replica's launch file", &error))?;
-    let (child, link) =
-        spawn_shim(shared, &path).map_err(|error| failed("the replica's shim", &error))?;
+    let (child, link) = spawn_shim(shared, &path, &launch.node)
+        .map_err(|error| failed("the replica's shim", &error))?;
     Ok(StartedShim { launch, link, child, environments })
 }
 
@@ -454,7 +468,7 @@ fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, 
 /// A listening socket therefore proves that a replica has a shim, even right after this agent was
 /// killed. The connection is made first, so that the reports of a shim that exits immediately are
 /// not lost.
-fn spawn_shim(shared: &Shared, path: &Path) -> io::Result<(Child, ShimLink)> {
+fn spawn_shim(shared: &Shared, path: &Path, node: &NodeFacts) -> io::Result<(Child, ShimLink)> {
     let listener = directory::listen(path)?;
     let link = ShimLink::new(directory::connect(path)?)?;
     let error_log = File::create(path.join(SHIM_LOG))?;
@@ -464,6 +478,9 @@ fn spawn_shim(shared: &Shared, path: &Path) -> io::Result<(Child, ShimLink)> {
         .args(&shim.arguments)
         .arg(path)
         .env_clear()
+        .envs(
+            node.inherited.iter().map(|(name, value)| (format!("{INHERITED_PREFIX}{name}"), value)),
+        )
         .stdin(Stdio::from(OwnedFd::from(listener)))
         .stdout(Stdio::null())
         .stderr(Stdio::from(error_log))

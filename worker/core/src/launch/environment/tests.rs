@@ -74,6 +74,7 @@ fn node() -> NodeFacts {
         portable: vec![("HOME".into(), "/root".into())],
         host: vec![("LD_LIBRARY_PATH".into(), "/opt/lib".into())],
         agent: vec![("MUSTER_AGENT_SOCKET".into(), "/data/ranks.sock".into())],
+        inherited: Vec::new(),
     }
 }
 

@@ -80,6 +80,7 @@ pub(super) async fn prepare(
         workdir: Some(directory.path()),
         deletes_itself: false,
         is_detached: false,
+        script: None,
     };
     let cluster = Cluster { nodes: cluster_nodes, known: &known, is_shared };
     let notify = |message: &str| print_message(message);

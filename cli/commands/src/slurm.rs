@@ -1,0 +1,24 @@
+//! Runs in the allocation of a Slurm job, which has its own directory and daemons.
+
+pub(crate) mod choice;
+pub(crate) mod ledger;
+pub mod messages;
+pub(crate) mod session;
+mod start;
+pub mod stop;
+
+use muster_model::ErrorCode;
+
+pub use self::session::accepts_connections;
+use crate::exit::Failure;
+
+/// The hidden command that runs a node's daemons as a task of the job's step.
+pub const TASK_COMMAND: &str = "slurm-task";
+/// Its last argument if it was started without `srun`.
+pub const DIRECT_ARGUMENT: &str = "--direct";
+
+/// Returns the error for daemons that cannot start.
+pub fn not_started(reason: impl std::fmt::Display) -> Failure {
+    let message = format!("Muster cannot start in this Slurm job: {reason}");
+    Failure::unreachable(ErrorCode::DAEMON_START_FAILED, message)
+}

@@ -1,0 +1,57 @@
+//! The step in which a job's daemons run, with one task on each node.
+//!
+//! At a preemption or a time limit, Slurm warns only the tasks of steps. The children of the batch
+//! script are killed at once.
+
+use std::ffi::OsStr;
+use std::net::IpAddr;
+use std::process::Command;
+
+use muster_model::matches_any_pattern as matches_any;
+
+/// Variables that `srun` would take as options, although they are meant for the user's own steps.
+const OPTION_VARIABLES: &str = "SLURM_NTASKS* SLURM_NPROCS SLURM_GPUS SLURM_GPUS_PER_* \
+    SLURM_TRES_* SLURM_GPU_BIND SLURM_CPUS_PER_GPU SLURM_DISTRIBUTION SLURM_CPU_BIND* SLURM_HINT \
+    SLURM_LABELIO SLURM_STD* SLURM_EXACT SLURM_EXCLUSIVE SLURM_EXPORT_ENV SLURM_TIMELIMIT SRUN_*";
+
+/// Returns the command that runs `program` once on each node, with all of the job's resources.
+/// Its standard input goes to all tasks.
+pub fn command(nodes: u32, gpus_per_node: u32, program: &OsStr) -> Command {
+    let mut command = Command::new("srun");
+    for (name, _) in std::env::vars_os() {
+        if matches_any(OPTION_VARIABLES, &name.to_string_lossy()) {
+            command.env_remove(name);
+        }
+    }
+
+    command.args([format!("--nodes={nodes}"), format!("--ntasks={nodes}")]);
+    command.args(["--ntasks-per-node=1", "--overlap", "--whole", "--cpu-bind=none"]);
+    command.args(["--mpi=none", "--export=ALL", "--job-name=muster", "--input=all"]);
+    // A daemon that has crashed is started again with all others, but a lost node stops none.
+    command.args(["--kill-on-bad-exit=1", "--no-kill", "--wait=0"]);
+    if gpus_per_node > 0 {
+        command.arg(format!("--gres=gpu:{gpus_per_node}"));
+    }
+    command.arg(program);
+    command
+}
+
+/// Returns the position in the allocation of the node on which this task runs.
+pub fn node_index() -> Option<u32> {
+    std::env::var("SLURM_NODEID").ok()?.parse().ok()
+}
+
+/// Whether this process is a task itself, and so gets the signals that Slurm sends to tasks.
+pub fn is_task() -> bool {
+    std::env::var("SLURM_TASK_PID").is_ok_and(|pid| pid == std::process::id().to_string())
+}
+
+/// Returns Slurm's name for the node on which this task runs.
+pub fn node_name() -> Option<String> {
+    std::env::var("SLURMD_NODENAME").ok()
+}
+
+/// Returns the address of the machine that has started this step.
+pub fn launch_address() -> Option<IpAddr> {
+    std::env::var("SLURM_LAUNCH_NODE_IPADDR").ok()?.parse().ok()
+}
