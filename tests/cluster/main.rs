@@ -79,6 +79,7 @@ mod services;
 mod shared_images;
 mod single_sign_on;
 mod slots;
+mod slurm;
 mod soak;
 mod standby;
 mod submitting;

@@ -7,6 +7,7 @@ training because of SIGUSR1 and is then killed; and `slow`, from which the train
 is stopped. The result of each fold is printed as a line of JSON.
 
 The folds differ only in their data and their folders. With SKIP=1, a finished fold is skipped.
+While the file `crawl` exists, each step takes seconds.
 """
 
 import hashlib
@@ -45,6 +46,9 @@ def reach(fold, event, step):
     if event == "step" and slow_from and step >= int(slow_from):
         print(f"crawls in generation {GENERATION}", flush=True)
         time.sleep(2)
+    if event == "step" and os.path.exists("crawl"):
+        print(f"crawls in attempt {os.environ.get('SLURM_RESTART_COUNT', '0')}", flush=True)
+        time.sleep(4)
 
 
 def data(fold):

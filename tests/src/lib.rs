@@ -27,6 +27,7 @@ mod port;
 mod process;
 mod random;
 mod skip;
+mod slurm;
 mod team_cluster;
 mod wait;
 
@@ -60,5 +61,6 @@ pub use port::free_port;
 pub use process::{command_line, resident_bytes, restore_priority_of_children};
 pub use random::SeededRng;
 pub use skip::{SkipCause, has_programs, record_skip};
+pub use slurm::SlurmSite;
 pub use team_cluster::{TeamCluster, environment_of, environment_with};
 pub use wait::{default_timeout, until, until_message, until_within};

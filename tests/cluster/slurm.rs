@@ -1,0 +1,9 @@
+//! `muster run` in the allocations of a real Slurm, as an ordinary user without a package index.
+
+mod attempts;
+mod resources;
+
+#[track_caller]
+fn contains(text: &str, part: &str) {
+    assert!(text.contains(part), "{part:?} is missing from:\n{text}");
+}

@@ -1,0 +1,195 @@
+//! A training that outlives the attempts of its Slurm job.
+
+use std::process::Command;
+
+use muster_tests::{Outcome, SlurmSite, TeamCluster, environment_with, script_path, until};
+
+use super::contains;
+
+const TRAIN: &str = "muster run --nodes all --requeue -- python3 count.py train; echo exit $?";
+
+#[track_caller]
+fn assert_no_step_is_repeated(site: &SlurmSite, tag: &str) {
+    let steps = site.steps(tag);
+    assert_eq!(steps, (1..=steps.len() as u64).collect::<Vec<_>>());
+}
+
+/// Lets the training end, and checks that the script's next line has run once. Returns the output.
+fn finish(site: &SlurmSite, job: &str) -> String {
+    site.finish("train");
+    let output = site.wait_for_end(job);
+    let exits: Vec<&str> = output.lines().filter(|line| line.starts_with("exit ")).collect();
+    assert_eq!(exits, ["exit 0"], "{output}");
+    contains(&output, "finished train");
+    output
+}
+
+#[test]
+#[ignore = "verify: starts Slurm"]
+fn a_requeued_job_saves_its_training_and_continues_it() {
+    let Some(site) = SlurmSite::start(&[]) else { return };
+    let script = format!("export SAVE_SECONDS=2 STARTED=$(date +%s%N)\n{TRAIN}");
+    let job = site.submit("--nodes=2", &script);
+    let mut starts = site.wait_for_starts("train", 2);
+    starts.sort();
+    contains(&starts[0], "rank=0 host=n1 first=1 ");
+    contains(&starts[1], "rank=1 host=n2 first=1 ");
+
+    site.sh(&format!("scontrol requeue {job}")).ok();
+    site.wait_for_starts("train", 4);
+
+    let output = finish(&site, &job);
+    assert_no_step_is_repeated(&site, "train");
+    contains(&output, "continues with other values of STARTED;");
+    assert_eq!(output.matches(&format!("this is count@s{job}, on n[1-2]")).count(), 2, "{output}");
+    for node in ["n1", "n2"] {
+        assert_eq!(site.sh(&format!("site ps {node}")).stdout, "");
+    }
+}
+
+#[test]
+#[ignore = "long: waits for a time limit"]
+fn a_training_is_saved_before_the_time_limit_and_requeues_its_job() {
+    let Some(site) = SlurmSite::start(&["--local-locks"]) else { return };
+    let job = site.submit("--nodes=2 --time=1", TRAIN);
+    site.wait_for_starts("train", 4);
+
+    let output = finish(&site, &job);
+    assert_no_step_is_repeated(&site, "train");
+    contains(&output, "before Slurm's time limit\nrequeueing");
+}
+
+#[test]
+#[ignore = "long: starts Slurm"]
+fn a_job_that_may_not_be_requeued_ends_at_the_signal_and_the_next_one_resumes() {
+    let Some(site) = SlurmSite::start(&[]) else { return };
+    let job = site.submit("--no-requeue", TRAIN);
+    site.wait_for_starts("train", 1);
+    site.sh(&format!("scancel --signal=USR1 {job}")).ok();
+    let output = site.wait_for_end(&job);
+    contains(&output, "is not requeued: Slurm does not allow it");
+    contains(&output, "exit 1");
+
+    let job = site.submit("--nodelist=n2", &TRAIN.replace("--requeue", "--resume"));
+    contains(&site.wait_for_starts("train", 2)[1], "host=n2");
+    finish(&site, &job);
+    assert_no_step_is_repeated(&site, "train");
+}
+
+#[test]
+#[ignore = "long: waits for a grace time"]
+fn a_preempted_script_does_not_go_on_in_its_grace_time() {
+    let partition = "PartitionName=grace Nodes=ALL MaxTime=60 PriorityTier=1 GraceTime=10";
+    let Some(site) = SlurmSite::start(&["--conf", partition]) else { return };
+    let job = site.submit("--partition=grace --nodes=2 --exclusive", TRAIN);
+    site.wait_for_starts("train", 2);
+
+    site.submit("--partition=urgent --nodes=2 --exclusive", "true");
+    site.wait_for_starts("train", 4);
+
+    finish(&site, &job);
+    assert_no_step_is_repeated(&site, "train");
+}
+
+#[test]
+#[ignore = "long: starts Slurm"]
+fn each_command_of_a_script_continues_its_own_run() {
+    let Some(site) = SlurmSite::start(&[]) else { return };
+    let run = |tag| format!("muster run -- python3 count.py {tag}");
+    let job = site.submit("", &format!("{}\n{}; echo exit $?", run("first"), run("train")));
+    site.wait_for_starts("first", 1);
+    site.finish("first");
+    site.wait_for_starts("train", 1);
+
+    site.sh(&format!("scontrol requeue {job}")).ok();
+    site.wait_for_starts("train", 2);
+
+    finish(&site, &job);
+    assert_no_step_is_repeated(&site, "train");
+    // It has saved nothing, so it must not have started from the other's checkpoint.
+    contains(site.read("first.starts").lines().nth(1).unwrap(), "first=1 ");
+}
+
+#[test]
+#[ignore = "long: starts Slurm"]
+fn a_killed_rank_or_daemon_restarts_inside_the_allocation() {
+    let Some(site) = SlurmSite::start(&[]) else { return };
+    let job = site.submit("--nodes=2", TRAIN);
+    site.wait_for_starts("train", 2);
+
+    let daemon = "pkill -9 -f '^[^ ]*muster slurm-task'";
+    let kills = [("n2", "kill -9 $(cat train.pid1)"), ("n2", daemon), ("n1", daemon)];
+    for (count, (node, kill)) in (2..).zip(kills) {
+        site.sh(&format!("srun --overlap --jobid={job} -N1 -n1 -w {node} bash -c \"{kill}\"")).ok();
+        site.wait_for_starts("train", 2 * count);
+    }
+
+    let output = finish(&site, &job);
+    assert_eq!(output.matches("this is count@").count(), 1, "{output}");
+}
+
+#[test]
+#[ignore = "long: waits a minute for a node"]
+fn a_job_that_outlives_a_node_requeues_itself() {
+    let Some(site) = SlurmSite::start(&[]) else { return };
+    let script = format!("export SAVE_EVERY=1\n{TRAIN}");
+    let job = site.submit("--nodes=2 --no-kill", &script);
+    site.wait_for_starts("train", 2);
+    until("it has saved", || (site.sh("ls -d checkpoints/*/step-*").code == 0).then_some(()));
+
+    site.sh("site crash n2").ok();
+    until("it requeues", || site.output(&job).contains("requeueing").then_some(()));
+    let before = site.read("train.starts").lines().count();
+    site.sh("site boot n2").ok();
+    site.wait_for_starts("train", before + 2);
+
+    contains(&finish(&site, &job), "before a node was lost");
+}
+
+fn results(output: &str) -> Vec<&str> {
+    output.lines().filter_map(|line| Some(line.split_once("result {")?.1)).collect()
+}
+
+#[test]
+#[ignore = "long: installs PyTorch, and waits for two time limits"]
+fn an_unmodified_trainer_survives_time_limits_a_preemption_and_a_lost_node() {
+    let environment = environment_with(TeamCluster::PACKAGES);
+    let script = script_path("unmodified.py");
+    let folder = tempfile::tempdir().unwrap();
+    let mut torchrun = Command::new(environment.join("bin/torchrun"));
+    torchrun.args(["--standalone", "--nproc-per-node", "2", &script, "transformers"]);
+    let expected = Outcome::of(torchrun.current_dir(&folder).output().unwrap()).ok().stdout;
+
+    let python = environment.join("bin/python").canonicalize().unwrap();
+    let installation = python.ancestors().nth(2).unwrap().to_str().unwrap();
+    let environment = environment.to_str().unwrap();
+    let Some(site) = SlurmSite::start(&["--share", environment, "--share", installation]) else {
+        return;
+    };
+    std::fs::copy(script, site.path("train.py")).unwrap();
+    site.sh("touch crawl").ok();
+    let line = "muster run --nodes all --auto-resume --requeue -- python train.py transformers";
+    let script =
+        format!("export PATH={environment}/bin:$PATH OMP_NUM_THREADS=1\n{line}; echo exit $?");
+    let job = site.submit("--nodes=2 --exclusive --time=2", &script);
+    let wait_for_attempt = |number: u32| {
+        let text = format!("crawls in attempt {number}");
+        until(&text, || site.output(&job).contains(&text).then_some(()));
+    };
+
+    wait_for_attempt(2);
+    site.submit("--partition=urgent --nodes=2 --exclusive", "true");
+    wait_for_attempt(3);
+    site.sh("site crash n1; rm crawl").ok();
+    until("Slurm requeues the job", || {
+        let state = site.sh(&format!("squeue -h -j {job} -o %T")).stdout;
+        (state.trim() != "RUNNING").then_some(())
+    });
+    site.sh("site boot n1").ok();
+
+    let output = site.wait_for_end(&job);
+    assert!(output.matches("before Slurm's time limit").count() >= 2, "{output}");
+    contains(&output, "exit 0");
+    let found = results(&output);
+    assert_eq!(found[found.len().saturating_sub(2)..], results(&expected), "{output}");
+}

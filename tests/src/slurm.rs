@@ -1,0 +1,157 @@
+//! A real Slurm with a login node and the compute nodes `n1` and `n2`, which share one home.
+//!
+//! `tests/scripts/slurm/site.sh` starts it in namespaces of its own, and explains its options.
+
+use std::cell::{Cell, RefCell};
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::PathBuf;
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use tempfile::TempDir;
+
+use crate::binary::{Outcome, muster_binary};
+use crate::manifest::script_path;
+use crate::skip::has_programs;
+use crate::wait::until;
+
+/// Runs the numbered commands that it is told to, in the project's folder.
+const SERVER: &str = "mkdir project; cd project; echo 0; while read -r n; do \
+    bash ~/commands/$n >~/commands/$n.out 2>~/commands/$n.err </dev/null; echo $?; done";
+
+/// A running site, on whose login node an ordinary user types commands.
+#[derive(Debug)]
+pub struct SlurmSite {
+    site: Child,
+    exit_codes: RefCell<BufReader<ChildStdout>>,
+    command_count: Cell<u32>,
+    home: TempDir,
+}
+
+impl SlurmSite {
+    /// Starts a site with `count.py` in its project, or records a skip.
+    ///
+    /// # Panics
+    /// Panics if Slurm does not start.
+    pub fn start(options: &[&str]) -> Option<Self> {
+        if !rustix::process::geteuid().is_root() {
+            crate::skip!(Machine, "needs root");
+            return None;
+        }
+        if !has_programs(&["slurmctld", "slurmd", "sbatch", "munged", "bindfs", "ip"]) {
+            return None;
+        }
+
+        let home = tempfile::tempdir().expect("a temporary folder");
+        fs::create_dir(home.path().join("commands")).expect("a folder");
+        let mut command = Command::new("bash");
+        command.arg(script_path("slurm/site.sh")).arg("--home").arg(home.path());
+        command.arg("--program").arg(muster_binary()).args(options).args(["bash", "-c", SERVER]);
+        let mut site =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("bash runs");
+        let exit_codes = RefCell::new(BufReader::new(site.stdout.take().expect("it is piped")));
+        let site = Self { site, exit_codes, command_count: Cell::new(0), home };
+        site.next_exit_code();
+        fs::copy(script_path("slurm/count.py"), site.path("count.py")).expect("it is copied");
+        Some(site)
+    }
+
+    fn next_exit_code(&self) -> i32 {
+        let mut line = String::new();
+        self.exit_codes.borrow_mut().read_line(&mut line).expect("the site's output");
+        line.trim().parse().expect("the site runs")
+    }
+
+    /// Returns the path on this machine of a file in the project, which is `~/project`.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join("project").join(name)
+    }
+
+    /// Returns the text of a file in the project, which is empty as long as it is missing.
+    pub fn read(&self, name: &str) -> String {
+        match fs::read(self.path(name)) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Err(_) => String::new(),
+        }
+    }
+
+    /// Runs a shell command on the login node.
+    ///
+    /// # Panics
+    /// Panics if the site has ended.
+    pub fn sh(&self, line: &str) -> Outcome {
+        let number = self.command_count.replace(self.command_count.get() + 1);
+        let file = |suffix: &str| self.home.path().join(format!("commands/{number}{suffix}"));
+        fs::write(file(""), line).expect("the home is writable");
+        writeln!(self.site.stdin.as_ref().expect("it is piped"), "{number}").expect("it runs");
+
+        let code = self.next_exit_code();
+        let text = |suffix| fs::read_to_string(file(suffix)).expect("the command's output");
+        Outcome { code, stdout: text(".out"), stderr: text(".err") }
+    }
+
+    /// Submits a batch script with options for `sbatch`, and returns the job's id.
+    pub fn submit(&self, options: &str, script: &str) -> String {
+        let line = format!(
+            "sbatch --parsable --open-mode=append {options} <<'END'\n#!/bin/bash\n{script}\nEND"
+        );
+        self.sh(&line).ok().stdout.trim().to_owned()
+    }
+
+    /// Returns what all attempts of a job have printed so far.
+    pub fn output(&self, job: &str) -> String {
+        self.read(&format!("slurm-{job}.out"))
+    }
+
+    /// Waits until a job has ended for good, and returns its output.
+    pub fn wait_for_end(&self, job: &str) -> String {
+        until(&format!("the Slurm job {job} has ended"), || {
+            let jobs = self.sh("squeue -h -o %F").ok().stdout;
+            (!jobs.lines().any(|id| id == job)).then_some(())
+        });
+        self.output(job)
+    }
+
+    /// Waits until the ranks of `count.py TAG` have started `count` times in all, and rank 0 has
+    /// made further steps. Returns a line for each start.
+    pub fn wait_for_starts(&self, tag: &str, count: usize) -> Vec<String> {
+        let starts = until(&format!("{tag} has started {count} times"), || {
+            let text = self.read(&format!("{tag}.starts"));
+            let lines: Vec<String> = text.lines().map(str::to_owned).collect();
+            (lines.len() >= count).then_some(lines)
+        });
+        let before = self.steps(tag).len();
+        until(&format!("{tag} steps"), || (self.steps(tag).len() > before + 2).then_some(()));
+        starts
+    }
+
+    /// Returns the steps that `count.py TAG` has made, in order.
+    pub fn steps(&self, tag: &str) -> Vec<u64> {
+        self.read(&format!("{tag}.steps")).lines().filter_map(|line| line.parse().ok()).collect()
+    }
+
+    /// Lets `count.py TAG` end.
+    ///
+    /// # Panics
+    /// Panics if the home is not writable.
+    pub fn finish(&self, tag: &str) {
+        fs::write(self.path(&format!("{tag}.end")), "").expect("the home is writable");
+    }
+}
+
+impl Drop for SlurmSite {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let mut show = Command::new("sh");
+            let files = "project/slurm-*.out .local/share/muster-slurm/*/step.log \
+                .local/share/muster-slurm/*/node-*/daemon.log";
+            let _ = show
+                .args(["-c", &format!("tail -n 40 {files} >&2")])
+                .current_dir(&self.home)
+                .status();
+        }
+        // The site ends with its input.
+        drop(self.site.stdin.take());
+        let _ = self.site.wait();
+    }
+}
