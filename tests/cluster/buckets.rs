@@ -20,7 +20,6 @@ const KEYS: [(&str, &str); 3] = [
 const TRAINING: &str = "
 import itertools, sys, time, muster
 muster.init(sys.argv[1], upload='s3://bucket/runs')
-print('joined', flush=True)
 for step in itertools.count(1):
     time.sleep(0.05)
     muster.step(step)
@@ -103,7 +102,11 @@ impl Cloud {
             job = job.env(&name, &value);
         }
         node.muster(&["apply", "-f", &job.write(node.data()).to_string_lossy()]).ok();
-        node.wait_for_logs("train", "joined", 1);
+        // A checkpoint can be requested once the coordinator knows of a step.
+        until("it steps", || {
+            let listing = node.muster(&["checkpoints", "ls", "train", "-o", "json"]).ok().json();
+            listing["generations"][0]["lastStep"].as_u64()
+        });
         node
     }
 }
