@@ -60,6 +60,9 @@ pub struct InventoryItem {
     /// For a claim or artifacts: the group of the namespace's directory.
     #[prost(uint32, tag = "3")]
     pub group: u32,
+    /// For logs: the part of the bytes that the copies of a run's outputs take. Since version 0.7.
+    #[prost(uint64, tag = "4")]
+    pub output_bytes: u64,
 }
 /// Makes the agent fetch a directory from another one. Repeating the question reports the progress.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -162,6 +165,9 @@ pub struct DataItem {
     /// Whether it belongs to runs that later ones have replaced.
     #[prost(bool, tag = "12")]
     pub is_of_earlier_runs: bool,
+    /// As in InventoryItem. Only after a refresh.
+    #[prost(uint64, tag = "13")]
+    pub output_bytes: u64,
 }
 /// Nested message and enum types in `DataItem`.
 pub mod data_item {

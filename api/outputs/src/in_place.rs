@@ -283,7 +283,13 @@ fn group(outputs: &[Output], folder_of: impl Fn(&Output) -> &str) -> Vec<Output>
     let mut groups: BTreeMap<&str, Output> = BTreeMap::new();
     for output in outputs {
         let path = folder_of(output);
-        let empty = || Output { path: path.to_owned(), files: Some(0), size: 0, ..output.clone() };
+        let empty = || Output {
+            path: path.to_owned(),
+            files: Some(0),
+            link: None,
+            size: 0,
+            ..output.clone()
+        };
         let sum = groups.entry(path).or_insert_with(empty);
         sum.files = sum.files.map(|files| files + output.files.unwrap_or(1));
         sum.size += output.size;
@@ -362,6 +368,8 @@ pub struct Finding<'a> {
     pub has_later_files: bool,
     /// The other runs that have written the present version of a file there, for a message.
     pub other_runs: Vec<String>,
+    /// Whether a file there changed while both this run and another one were in the folder.
+    pub has_rival_files: bool,
     pub policy: OtherRuns,
     /// Whether the coordinator may take the path for an output although it is none.
     pub is_summarized: bool,
@@ -391,6 +399,13 @@ pub enum Doubt {
     Changed,
     #[error("has changed since the run ended; these are only the files that its node has copied")]
     OnlyCopies,
+    #[error("has changed since the run ended, so the run's own copy is used")]
+    Copied,
+    #[error(
+        "has changed since the run ended, and is used as it is now; with the run's number, you get \
+         only its own files"
+    )]
+    PartlyChanged,
     #[error("is not among the files that the run is known to have written")]
     NotWritten,
 }
@@ -405,6 +420,11 @@ pub enum Refusal {
          get the present version"
     )]
     LaterWriter,
+    #[error(
+        "is not among the run's outputs, and another run was in the folder at the same time; \
+         without the run's number, you get the present version"
+    )]
+    RivalWriter,
     #[error("was overwritten before the run's node could copy it")]
     Contested,
     #[error("was overwritten or deleted after the run had ended, and no copy was kept")]
@@ -412,6 +432,8 @@ pub enum Refusal {
 }
 
 impl Finding<'_> {
+    /// Decides where the files are read.
+    ///
     /// # Errors
     /// If neither the folder nor the copies have the run's files.
     pub fn decide(&self) -> Result<(Source, Option<Doubt>), Refusal> {
@@ -429,6 +451,7 @@ impl Finding<'_> {
                 (None, OtherRuns::Accepted) if self.has_later_files => {
                     Ok((Source::Folder, Some(Doubt::LaterWriter)))
                 }
+                (None, OtherRuns::Refused) if self.has_rival_files => Err(Refusal::RivalWriter),
                 (None, _) => Ok((Source::Folder, Some(Doubt::NotWritten))),
             };
         }
@@ -446,16 +469,45 @@ impl Finding<'_> {
         if self.changed.is_empty() {
             let other = if self.is_directory { others.map(Doubt::OtherRunsFiles) } else { None };
             let later = self.has_later_files.then_some(Doubt::LaterFiles);
-            return Ok((Source::Folder, writer.or(other).or(later)));
+            return Ok((Source::Folder, other.or(writer).or(later)));
         }
 
-        // The user may have deleted old checkpoints, or a log may have grown.
-        let bytes = |outputs: &[&Output]| outputs.iter().map(|it| it.size).sum::<u64>();
-        if bytes(&self.written) - bytes(&self.changed) > bytes(&self.replaced) {
+        if self.is_mostly_intact() {
             Ok((Source::Folder, Some(Doubt::Changed)))
         } else {
             Err(Refusal::Overwritten)
         }
+    }
+
+    /// Like [`Self::decide`], for a mount or a service. `name` is the policy of the run's name.
+    ///
+    /// The copies lack the other files of a directory, such as its raw data. So a plain name gives
+    /// the folder as long as that has most of the run's bytes.
+    ///
+    /// # Errors
+    /// As [`Self::decide`].
+    pub fn decide_for_mount(&self, name: OtherRuns) -> Result<(Source, Option<Doubt>), Refusal> {
+        let is_plain = name == OtherRuns::Accepted;
+        match self.decide() {
+            Ok((Source::Copies, _)) if is_plain && self.is_mostly_intact() => {
+                let others = Doubt::OtherRunsFiles(self.other_runs.join(", "));
+                let is_by_runs = !self.other_runs.is_empty();
+                Ok((Source::Folder, Some(if is_by_runs { others } else { Doubt::PartlyChanged })))
+            }
+            Ok((Source::Copies, doubt)) => Ok((Source::Copies, doubt.or(Some(Doubt::Copied)))),
+            Err(_) if is_plain && self.written.is_empty() => {
+                Ok((Source::Folder, Some(Doubt::LaterWriter)))
+            }
+            decided => decided,
+        }
+    }
+
+    /// Whether the folder has more of the run's bytes than were replaced. The user may have deleted
+    /// old checkpoints, or a log may have grown.
+    fn is_mostly_intact(&self) -> bool {
+        let bytes = |outputs: &[&Output]| outputs.iter().map(|it| it.size).sum::<u64>();
+        self.changed.is_empty()
+            || bytes(&self.written) - bytes(&self.changed) > bytes(&self.replaced)
     }
 }
 
@@ -489,6 +541,7 @@ mod tests {
         let [model, log] = [100, 1].map(|size| Output {
             path: size.to_string(),
             files: None,
+            link: None,
             size,
             modified_ns: 1,
             writer: Writer::Observed,
@@ -512,10 +565,37 @@ mod tests {
     }
 
     #[test]
+    fn a_mount_with_a_plain_name_keeps_a_directory_that_is_mostly_intact() {
+        let [model, log] = [100, 1].map(|size| Output {
+            path: size.to_string(),
+            files: None,
+            link: None,
+            size,
+            modified_ns: 1,
+            writer: Writer::Observed,
+            is_kept: true,
+        });
+        for (changed, name, expected) in [
+            (&log, OtherRuns::Accepted, (Source::Folder, Some(Doubt::PartlyChanged))),
+            (&log, OtherRuns::Refused, (Source::Copies, Some(Doubt::OnlyCopies))),
+            (&model, OtherRuns::Accepted, (Source::Copies, Some(Doubt::OnlyCopies))),
+        ] {
+            let finding = Finding {
+                written: vec![&model, &log],
+                changed: vec![changed],
+                replaced: vec![changed],
+                is_directory: true,
+                ..Finding::default()
+            };
+            assert_eq!(finding.decide_for_mount(name), Ok(expected));
+        }
+    }
+
+    #[test]
     fn a_summary_covers_every_file_and_names_the_largest() {
         let file = |path: String, size| {
             let writer = Writer::Observed;
-            Output { path, files: None, size, modified_ns: 1, writer, is_kept: true }
+            Output { path, files: None, link: None, size, modified_ns: 1, writer, is_kept: true }
         };
         for folders in [1, 3, 500] {
             let samples = (0..500).map(|index| file(format!("{}/{index}", index % folders), 1));

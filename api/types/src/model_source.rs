@@ -38,6 +38,21 @@ pub struct ModelSource {
     /// Whether a local model is copied instead of mounted, because its owner may delete it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_copied: bool,
+    /// Set if the files are in the user's folders, where a run's list of outputs decides whether
+    /// `location` still has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<RunPath>,
+}
+
+/// A path that is looked up in the list of a run's outputs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunPath {
+    pub job: Uid,
+    /// It starts in the directory from which the run was submitted.
+    pub path: String,
+    pub other_runs: crate::observation::OtherRuns,
+    /// Whether later runs may have replaced the files, so that only the list can deliver them.
+    pub needs_list: bool,
 }
 
 /// The place of a model's files.
@@ -94,7 +109,12 @@ impl ModelSource {
                 settings: [(HUB_CONTENT.to_owned(), hub_content.to_owned())].into(),
             },
         };
-        Ok(Self { uri: uri.to_owned(), location, revision: String::new(), is_copied: false })
+        Ok(Self::at(uri.to_owned(), location))
+    }
+
+    /// Returns a source that is read where it is, and belongs to no deployment.
+    pub fn at(uri: String, location: ModelLocation) -> Self {
+        Self { uri, location, revision: String::new(), is_copied: false, run: None }
     }
 
     /// The object that must exist before the model can be fetched.

@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{StorageUri, StorageUriError, has_scheme};
 use crate::ids::{Generation, Uid};
-use crate::{GangSpec, VolumeSource};
+use crate::{GangSpec, Timestamp, VolumeSource};
 
 /// The annotation that carries the [`OutputsSource`]s from the coordinator to an agent.
 const SOURCES: &str = "mounts.muster.dev/sources";
+/// The same for the [`RunList`]s.
+const RUN_LISTS: &str = "mounts.muster.dev/run-lists";
 
 /// The annotation of a pipeline's step with the digests of its data sets, for its cache key.
 pub const MOUNTED_DIGESTS: &str = "mounts.muster.dev/digests";
@@ -98,14 +101,31 @@ pub struct OutputsPeer {
     pub generation: Generation,
 }
 
+/// Tells an agent which node has the list of the outputs of a stopped run that a replica mounts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunList {
+    pub job: Uid,
+    pub node: String,
+    /// The HOST:PORT at which it serves other agents. `None` if it cannot at present.
+    pub address: Option<String>,
+    /// The short name of rank 0.
+    pub replica: String,
+    /// That of rank 0, if the job still has replicas.
+    pub generation: Option<Generation>,
+    /// The directory from which the run was submitted.
+    pub submitted: String,
+    /// When its last replica has exited, if that is known.
+    pub ended: Option<Timestamp>,
+    /// Whether the node has reported the outputs to the coordinator.
+    pub is_reported: bool,
+    /// Whether a job that the node has not observed ran in the folder at the same time.
+    pub has_unseen_rival: bool,
+}
+
 impl OutputsSource {
     /// Puts sources into the annotations of a replica's pod, in place of any from its manifest.
     pub fn set(sources: &[Self], annotations: &mut BTreeMap<String, String>) {
-        annotations.remove(SOURCES);
-        if !sources.is_empty() {
-            let json = serde_json::to_string(sources).expect("names and addresses serialize");
-            annotations.insert(SOURCES.to_owned(), json);
-        }
+        set_list(SOURCES, sources, annotations);
     }
 
     /// Removes the sources from the annotations of a replica's pod, and returns them.
@@ -113,8 +133,38 @@ impl OutputsSource {
     /// # Errors
     /// The annotation holds something else.
     pub fn take_from(annotations: &mut BTreeMap<String, String>) -> serde_json::Result<Vec<Self>> {
-        annotations.remove(SOURCES).map_or(Ok(Vec::new()), |json| serde_json::from_str(&json))
+        take_list(SOURCES, annotations)
     }
+}
+
+impl RunList {
+    /// Like [`OutputsSource::set`].
+    pub fn set(lists: &[Self], annotations: &mut BTreeMap<String, String>) {
+        set_list(RUN_LISTS, lists, annotations);
+    }
+
+    /// Like [`OutputsSource::take_from`].
+    ///
+    /// # Errors
+    /// The annotation holds something else.
+    pub fn take_from(annotations: &mut BTreeMap<String, String>) -> serde_json::Result<Vec<Self>> {
+        take_list(RUN_LISTS, annotations)
+    }
+}
+
+fn set_list(key: &str, items: &[impl Serialize], annotations: &mut BTreeMap<String, String>) {
+    annotations.remove(key);
+    if !items.is_empty() {
+        let json = serde_json::to_string(items).expect("names and addresses serialize");
+        annotations.insert(key.to_owned(), json);
+    }
+}
+
+fn take_list<T: DeserializeOwned>(
+    key: &str,
+    annotations: &mut BTreeMap<String, String>,
+) -> serde_json::Result<Vec<T>> {
+    annotations.remove(key).map_or(Ok(Vec::new()), |json| serde_json::from_str(&json))
 }
 
 #[cfg(test)]

@@ -73,6 +73,9 @@ pub struct Output {
     /// The number of files, if this stands for those below `path` that are not listed themselves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<u64>,
+    /// For a symbolic link: the name of the output, or of the folder of outputs, that it leads to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<String>,
     pub size: u64,
     /// In nanoseconds since the Unix epoch.
     pub modified_ns: i64,
@@ -126,7 +129,7 @@ impl Output {
 }
 
 /// Whether a path is read although only other runs have written its files.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OtherRuns {
     #[default]
     Refused,

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 
 use muster_kinds::UnreadableStatus;
 use muster_model::{
-    ModelLocation, ModelMount, ModelSource, Namespace, ObjectKey, StorageUri, StorageUriError,
+    ModelLocation, ModelMount, ModelSource, Namespace, ObjectKey, RunPath, StorageUri,
+    StorageUriError,
 };
 use muster_state::State;
 use serde_json::Value;
@@ -138,6 +139,7 @@ pub fn resolve_model(
     request: &ModelRequest<'_>,
 ) -> Result<ModelMount, ModelError> {
     let scope = Scope { state, namespace };
+    let mut run: Option<RunPath> = None;
     let (uri, place, is_copied) = match request.address {
         ModelAddress::Storage(storage) => {
             let (uri, location) = credentials::from_storage_config(scope, storage)?;
@@ -162,7 +164,11 @@ pub fn resolve_model(
                 StorageUri::Checkpoint { job, pin, path } => {
                     outputs::checkpoint(scope, job, pin, path)?
                 }
-                StorageUri::JobFile { job, path } => outputs::job_file(scope, job, path)?,
+                StorageUri::JobFile { job: name, path } => {
+                    let job = outputs::find_job(scope, name)?;
+                    run = outputs::mounted_run(state, job, name, path)?;
+                    outputs::job_file(scope, job, path, run.as_ref())?
+                }
                 StorageUri::Artifact { run, task, output } => {
                     outputs::artifact(scope, run, task, output)?
                 }
@@ -184,7 +190,7 @@ pub fn resolve_model(
 
     let revision = request.revision.to_owned();
     Ok(ModelMount {
-        source: ModelSource { uri, location: place.location, revision, is_copied },
+        source: ModelSource { uri, location: place.location, revision, is_copied, run },
         path: request.mount_path.to_owned(),
         node: place.node,
     })
@@ -200,12 +206,7 @@ pub(crate) fn mount_job_folder(
     mount_path: &str,
 ) -> Result<ModelMount, ModelError> {
     let place = outputs::live_folder(Scope { state, namespace }, job, path)?;
-    let source = ModelSource {
-        uri: format!("job://{job}/{path}"),
-        location: place.location,
-        revision: String::new(),
-        is_copied: false,
-    };
+    let source = ModelSource::at(format!("job://{job}/{path}"), place.location);
     Ok(ModelMount { source, path: mount_path.to_owned(), node: place.node })
 }
 

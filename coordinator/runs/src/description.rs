@@ -183,7 +183,10 @@ impl Description {
 }
 
 fn output_line(Entry { output, custody }: &Entry) -> String {
-    let mut facts = vec![muster_disk::human_size(output.size)];
+    let mut facts = vec![match &output.link {
+        Some(target) => format!("link to {target}"),
+        None => muster_disk::human_size(output.size),
+    }];
     facts.extend(output.files.map(|files| format!("{files} files")));
     facts.extend((!output.writer.is_own()).then(|| "perhaps not by this run".to_owned()));
     let custody = match custody {

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_model::observation::{OtherRuns, Output};
-use muster_model::{JobId, Rank};
+use muster_model::observation::Output;
+use muster_model::{JobId, NodeId};
 pub use muster_outputs::in_place::{Custody, Entry};
 use muster_sessions::AgentCalls;
-use muster_state::{Feature, Node, NodePhase, State};
+use muster_state::{Feature, Job, Node, NodePhase, State};
 
 /// How long a node may take to examine the files.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,10 +21,8 @@ pub async fn current(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Vec
     if reported.is_empty() || state.ended_run(job).is_none() {
         return reported;
     }
-    let Some(node) = reachable_node(state, job) else { return reported };
-    let Ok(nodes) = agents.nodes_with_outputs(state, job, None, OtherRuns::Refused) else {
-        return reported;
-    };
+    let Some((job, id, node)) = reachable_node(state, job) else { return reported };
+    let Ok(nodes) = agents.node_with_list(state, job, id) else { return reported };
     match tokio::time::timeout(ANSWER_TIMEOUT, nodes.written()).await {
         Ok(Ok(entries)) => entries,
         // An agent of 0.6 does not know the question.
@@ -46,11 +44,11 @@ pub fn as_reported(state: &State, job: JobId) -> Vec<Entry> {
     outputs.into_iter().flatten().map(entry).collect()
 }
 
-/// Returns the node with a run's copies, if it is in the cluster and can be reached.
-fn reachable_node(state: &State, id: JobId) -> Option<&Node> {
-    // A suspended job has no replicas. The first holder has the lowest rank of the last generation.
-    let holders = state.holders_of_outputs(id)?;
-    let first = holders.nodes.first().filter(|holder| holder.rank == Rank(0))?;
-    let node = state.node(state.node_with_logs(state.job(id)?, first.node));
-    node.filter(|node| !matches!(node.phase, NodePhase::Unreachable { .. }))
+/// Returns a job and the node with its list, if that is in the cluster and can be reached.
+fn reachable_node(state: &State, job: JobId) -> Option<(&Job, NodeId, &Node)> {
+    let job = state.job(job)?;
+    let id = state.node_with_list(job)?;
+    let node =
+        state.node(id).filter(|node| !matches!(node.phase, NodePhase::Unreachable { .. }))?;
+    Some((job, id, node))
 }

@@ -188,7 +188,7 @@ pub enum Feature {
     ParsedSettings,
     /// The sizes, times and digests of the files that a run in place has read.
     InputDigests,
-    /// Marks for the files that private runs have overwritten in shared folders.
+    /// Lists of outputs that have links and the shared files of private runs, and that mounts read.
     SharedOutputs,
     /// The marks and the notes of runs.
     RunMarks,
@@ -438,7 +438,7 @@ impl fmt::Display for Feature {
             Self::InputDigests => "the digests of the inputs of runs",
             Self::ParsedSettings => "the settings that programs have parsed",
             Self::FindingsOfWeights => "the exclusion of trials whose weights are not finite",
-            Self::SharedOutputs => "the outputs of private runs in shared folders",
+            Self::SharedOutputs => "the complete lists of the outputs of runs",
             Self::RunMarks => "marks and notes of runs",
             Self::FixedThreads => "a fixed number of threads",
             Self::FolderMerges => "merged copies of its folder",

@@ -1,12 +1,17 @@
 //! Decides whether a path that was asked of a run can be read as that run's.
+//!
+//! The node with the run's list of outputs decides that ([`State::list_decides`]). The other checks
+//! are for runs without a list, which are active, older or not recorded, and for readers that
+//! cannot ask that node.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use muster_model::annotations::JobOptions;
 use muster_model::observation::Output;
-use muster_model::{JobId, JobName, RunNumber, Timestamp, UnreadableManifest};
+use muster_model::{JobId, JobName, NodeId, Rank, RunNumber, Timestamp, UnreadableManifest};
 
+use crate::level::Feature;
 use crate::record::Job;
 use crate::state::State;
 
@@ -97,16 +102,35 @@ fn in_folder(job: &Job, path: &str) -> PathBuf {
 }
 
 impl State {
-    /// Checks that a path in a job's workspace cannot have been written by a later run.
-    ///
-    /// # Errors
-    /// If an earlier run has shared its whole workspace with them, or this path of it.
-    pub fn check_own_path(&self, job: &Job, path: &str) -> Result<(), SharedDirectory> {
-        if self.is_private_path(job, path)? { Ok(()) } else { job.check_shared_path(path) }
+    /// Returns the node that has the list of a run's outputs, and their copies, if there is any.
+    pub fn node_with_list(&self, job: &Job) -> Option<NodeId> {
+        let record = self.ended_run(job.id).and(self.tables().provenances.get(&job.id));
+        let first_holder = || {
+            let first = self.holders_of_outputs(job.id)?.nodes.into_iter().next()?;
+            (first.rank == Rank(0)).then_some(first.node)
+        };
+        let node = record.and_then(|record| record.observer).or_else(first_holder)?;
+        Some(self.node_with_logs(job, node))
+    }
+
+    /// Whether the node with a run's list delivers only the run's own files for a path, or warns.
+    /// `name` is how the run was named.
+    pub fn list_decides(&self, job: &Job, name: &str, path: &str) -> bool {
+        let written = self.outputs_at(job, path);
+        // An agent of 0.6 does not refuse the paths that its list lacks.
+        let node = self.ended_run(job.id).and_then(|_| self.node(self.node_with_list(job)?));
+        let knows_all_paths = node.is_some_and(|node| node.supports(Feature::SharedOutputs));
+        // For a plain name, the node warns of an unknown writer.
+        let is_plain = RunNumber::split(name).1.is_none();
+        (knows_all_paths || !written.is_empty())
+            && (is_plain || written.iter().all(|it| it.writer.is_own()))
     }
 
     /// Whether a path is in a private workspace, and not behind one of its links.
-    fn is_private_path(&self, job: &Job, path: &str) -> Result<bool, UnreadableManifest> {
+    ///
+    /// # Errors
+    /// If the record of the job's links cannot be read.
+    pub fn is_private_path(&self, job: &Job, path: &str) -> Result<bool, UnreadableManifest> {
         let inside = in_folder(job, path);
         let is_linked = self.links_out(job.id)?.iter().any(|link| inside.starts_with(link));
         Ok(job.has_private_workspace() && !is_linked)
@@ -121,12 +145,13 @@ impl State {
         outputs.into_iter().flatten().filter(|it| is_shared && it.overlaps(&wanted)).collect()
     }
 
-    /// Checks a path of a job's folder as it is now, which was asked for by `name`.
+    /// Checks a path that is read from a job's folder as it is now, without the run's list. `name`
+    /// is how the run was named.
     ///
     /// # Errors
-    /// If a later run has written it, or `name` has a number and the same program has run in that
-    /// folder beside the run or after it.
-    pub fn check_path_of_run(
+    /// If it is an earlier run, a later one has written the path, or `name` has a number and the
+    /// same program has run in that folder beside the run or after it.
+    pub fn check_without_list(
         &self,
         job: &Job,
         name: &str,
@@ -135,11 +160,28 @@ impl State {
         if job.always_owns(path) || self.is_private_path(job, path)? {
             return Ok(());
         }
-        self.check_not_overwritten(job, path)?;
-        if RunNumber::split(name).1.is_none() {
+        let is_replaced = job.key.is_earlier_run() || self.is_rerun(job, name)?;
+        let is_overwritten = self.is_overwritten(job, path)?;
+        if !is_replaced && !is_overwritten {
             return Ok(());
         }
-        let Some(program) = job.program_in_place()? else { return Ok(()) };
+
+        let run = job.key.name.with_run(job.run_number());
+        Err(if self.outputs_at(job, path).iter().any(|it| !it.writer.is_own()) {
+            SharedDirectory::UnknownWriter { run, path: path.to_owned() }
+        } else if is_overwritten {
+            SharedDirectory::Overwritten { run, path: path.to_owned() }
+        } else {
+            SharedDirectory::MayBeReplaced(run)
+        })
+    }
+
+    /// Whether `name` has a number, and the run's program has run in its folder beside or after it.
+    fn is_rerun(&self, job: &Job, name: &str) -> Result<bool, UnreadableManifest> {
+        if RunNumber::split(name).1.is_none() {
+            return Ok(false);
+        }
+        let Some(program) = job.program_in_place()? else { return Ok(false) };
 
         for (id, other) in self.tables().jobs.iter() {
             let ended = self.status(*id).and_then(|status| status.completed);
@@ -149,17 +191,15 @@ impl State {
                 && ended.is_none_or(|ended| ended > job.created)
                 && other.program_in_place()?.as_ref() == Some(&program)
             {
-                return Err(SharedDirectory::MayBeReplaced(
-                    job.key.name.with_run(job.run_number()),
-                ));
+                return Ok(true);
             }
         }
-        Ok(())
+        Ok(false)
     }
 
-    /// A directory stays readable while it has most of the run's bytes, because an evaluation often
-    /// rewrites a small file beside a model.
-    fn check_not_overwritten(&self, job: &Job, path: &str) -> Result<(), SharedDirectory> {
+    /// Whether later runs have written a path. A directory does not count while it has most of the
+    /// run's bytes, because an evaluation often rewrites a small file beside a model.
+    fn is_overwritten(&self, job: &Job, path: &str) -> Result<bool, UnreadableManifest> {
         let key = self.tables().provenances.get(&job.id).and_then(|it| it.overwritten.as_ref());
         let marks: Overwritten = self.shared_value(job.id, key)?.unwrap_or_default();
         let wanted = in_folder(job, path);
@@ -174,31 +214,7 @@ impl State {
                 !lost.is_empty() && bytes(&lost) >= bytes(&intact)
             }
         };
-        if is_overwritten && !self.has_live_replicas(job.id) {
-            let run = job.key.name.with_run(job.run_number());
-            return Err(SharedDirectory::Overwritten { run, path: path.to_owned() });
-        }
-        Ok(())
-    }
-
-    /// Checks a path that is read through the node of rank 0, which may have a copy of it.
-    ///
-    /// # Errors
-    /// If the run is not known to have written it, and it may be another run's.
-    pub fn check_output(&self, job: &Job, name: &str, path: &str) -> Result<(), SharedDirectory> {
-        let written = self.outputs_at(job, path);
-        // For a plain name, the node warns of an unknown writer.
-        let is_plain = RunNumber::split(name).1.is_none();
-        if !written.is_empty() && (is_plain || written.iter().all(|it| it.writer.is_own())) {
-            return Ok(());
-        }
-        let checked = self.check_own_path(job, path);
-        let checked = checked.and_then(|()| self.check_path_of_run(job, name, path));
-        if checked.is_err() && !written.is_empty() {
-            let run = job.key.name.with_run(job.run_number());
-            return Err(SharedDirectory::UnknownWriter { run, path: path.to_owned() });
-        }
-        checked
+        Ok(is_overwritten && !self.has_live_replicas(job.id))
     }
 
     /// Returns a run that has ended, if its node has listed its outputs.

@@ -45,6 +45,9 @@ pub struct Provenance {
     /// The key of a [`SharedValue`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) observation: Option<String>,
+    /// The node that has made the observation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) observer: Option<muster_model::NodeId>,
     /// When the last replica of an observed run has exited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) last_exit: Option<Timestamp>,

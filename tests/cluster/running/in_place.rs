@@ -1,7 +1,9 @@
 //! What a run in the user's folder has read and written.
 
+mod links;
 mod one_list;
 mod outside;
+mod readers;
 
 use std::fs;
 
@@ -92,8 +94,8 @@ fn every_name_of_a_run_gives_its_own_model_after_later_runs() {
     muster(&project, "delete bad").ok();
     muster(&project, "model add net job://good/out").ok();
     assert_eq!(fetch(&project, "model://net@1/best.pt").unwrap(), "second 2");
-    let mounted = muster(&project, "run --no-install --volume job://good/out:/in -- true");
-    assert_eq!(mounted.code, 3, "{mounted:#?}");
+    let mount = "run --no-install --volume job://good/out:/in -- cat /in/best.pt";
+    assert_eq!(muster(&project, mount).ok().stdout, "[worker-0] second 2\n");
 
     fs::remove_dir_all(project.folder.join("out")).unwrap();
     assert_eq!(fetch(&project, "good@1:out/best.pt").unwrap(), "first 1");

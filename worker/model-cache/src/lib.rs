@@ -32,7 +32,7 @@ pub use fetcher::{download_to, run};
 pub use inspect::companions;
 pub use inspect::onnx::ONNX_IMAGE;
 pub use language::VLLM_IMAGE;
-pub use provide::{Error, InPlaceModel, Node, Provided, is_needed, provide};
+pub use provide::{Error, InPlaceModel, Node, Provided, RunLists, RunSource, is_needed, provide};
 pub use settings::{is_fetch_setting, node_variables};
 pub use store::{CacheLock, Store};
 

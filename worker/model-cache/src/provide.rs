@@ -15,10 +15,11 @@ use muster_disk::{FileSystem, human_size};
 use muster_model::annotations::{PACKAGES, PIN_MODEL};
 use muster_model::{
     HostPathKind, LaunchSpec, ModelLocation, ModelPin, ModelSource, OutputsSource, PodSpec,
-    StartFailure, StorageUri, Uid, VolumeSource, without_query,
+    RunPath, StartFailure, StorageUri, Uid, VolumeSource, without_query,
 };
 use muster_privileges::{Account, Confinement, ownership};
 use muster_proto::v1::DataSetId;
+use serde::{Deserialize, Serialize};
 
 pub use self::local::InPlaceModel;
 use crate::child::{Child, TaskError};
@@ -44,6 +45,30 @@ type Gather<'a> = dyn Fn(&OutputsSource, &str, &Path) -> Result<Vec<String>, Tas
 /// Returns the node's copy of a data set, which stays as long as the replica's directory.
 type FetchDataSet<'a> = dyn Fn(&DataSetId, &Node<'_>) -> Result<CacheLock, TaskError> + 'a;
 
+/// The lists of the outputs of the runs whose files a replica mounts. Its methods block.
+pub trait RunLists {
+    /// Returns where a run's files are, and a warning for the replica's owner.
+    ///
+    /// # Errors
+    /// If they are lost, or are not known to be the run's.
+    fn find(&self, run: &RunPath) -> Result<(RunSource, Option<String>), TaskError>;
+
+    /// Copies the files of [`RunSource::Node`] into an empty directory.
+    ///
+    /// # Errors
+    /// If their node does not deliver all of them.
+    fn copy(&self, run: &RunPath, folder: &Path) -> Result<(), TaskError>;
+}
+
+/// Where a replica gets the files that a run has written in the user's folders.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunSource {
+    /// At the path that was asked for.
+    Folder,
+    /// From the node with the run's list, which has a copy, or finds them at another path.
+    Node,
+}
+
 /// What the node offers for the models of one replica.
 pub struct Node<'a> {
     pub store: &'a Store,
@@ -56,6 +81,7 @@ pub struct Node<'a> {
     /// The jobs whose outputs are gathered, instead of read from this node's copy.
     pub outputs: &'a [OutputsSource],
     pub gather: &'a Gather<'a>,
+    pub runs: &'a dyn RunLists,
     /// See [`crate::node_variables`].
     pub variables: &'a [(String, String)],
     /// Whether downloads run under temporary accounts.
@@ -325,7 +351,7 @@ impl<'a> Provider<'a> {
             ModelLocation::Remote { uri: uri.clone(), secret, secret_key: None, settings }
         };
         let base =
-            ModelSource { uri, location, revision: adapter.revision.clone(), is_copied: false };
+            ModelSource { revision: adapter.revision.clone(), ..ModelSource::at(uri, location) };
         let located = self.obtain(spec, &base, true)?;
 
         let task = Task::Inspect {

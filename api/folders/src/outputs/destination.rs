@@ -6,7 +6,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Seek as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -89,17 +89,14 @@ impl StagingDirectory {
 }
 
 fn merge(pass: Pass, links: Links, from: &Path, to: &Path) -> io::Result<()> {
-    let staged = fs::symlink_metadata(from)?;
-    let is_directory = staged.is_dir();
+    let is_directory = fs::symlink_metadata(from)?.is_dir();
     let mut existing = fs::symlink_metadata(to).ok();
 
     let is_link = existing.as_ref().is_some_and(fs::Metadata::is_symlink);
-    // Files are renamed into place, which is possible only within one file system.
     if is_directory
         && is_link
         && links == Links::FollowOwn
         && let Ok(target) = fs::metadata(to)
-        && target.dev() == staged.dev()
     {
         if passes_downloaded_link(to)? {
             return Err(io::Error::other(format!(
@@ -125,9 +122,41 @@ fn merge(pass: Pass, links: Links, from: &Path, to: &Path) -> io::Result<()> {
         (true, Some(false)) => "a file or a link, which a directory cannot replace",
         (false, Some(true)) => "a directory, which a file cannot replace",
         _ if pass == Pass::Check => return Ok(()),
-        _ => return fs::rename(from, to).map_err(with_path(to)),
+        _ => return move_entry(from, to).map_err(with_path(to)),
     };
     Err(io::Error::other(format!("{} is {conflict}", to.display())))
+}
+
+/// Renames an entry. On another file system, it is first copied to a place beside its target.
+fn move_entry(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+            let staging = StagingDirectory::new(to)?;
+            let copy = staging.path().join("data");
+            copy_entry(from, &copy)?;
+            fs::rename(copy, to)
+        }
+        renamed => renamed,
+    }
+}
+
+fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
+    let found = fs::symlink_metadata(from)?;
+    if found.is_symlink() {
+        symlink(fs::read_link(from)?, to)?;
+        return mark_downloaded_link(to);
+    }
+    if found.is_file() {
+        fs::copy(from, to)?;
+        return File::open(to)?.set_modified(found.modified()?);
+    }
+
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        copy_entry(&entry.path(), &to.join(entry.file_name()))?;
+    }
+    fs::set_permissions(to, found.permissions())
 }
 
 /// Whether the way to an existing path leads through a link that a download has brought.

@@ -22,7 +22,8 @@ pub(super) const DIGEST_BYTES: usize = 32;
 pub struct RunFiles {
     /// The absolute path that is read in place of the one that was asked for.
     pub source: Option<PathBuf>,
-    /// The files that belong to a listing of all outputs: their absolute paths by their places.
+    /// The absolute paths of single files, by their places. They belong to a listing of all
+    /// outputs, or are all that is read of the directory `source`.
     pub in_place: BTreeMap<PathBuf, PathBuf>,
     /// What the reader is told about their writers.
     pub header: wire::OutputsHeader,
@@ -56,8 +57,9 @@ pub fn answer_for_run(
     let path = question.path.map(decode_path);
     let selection = match &run.source {
         Some(source) => workspace.select_source(source)?,
-        None => workspace.select(path.as_deref())?.with_files_in_place(run.in_place),
+        None => workspace.select(path.as_deref())?,
     };
+    let selection = selection.with_files_in_place(run.in_place);
 
     let files = question.files.into_iter().map(|file| selection.open(&decode_location(file)?));
     match operation {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use muster_outputs::versions::{Kind, is_plain};
@@ -224,6 +225,20 @@ impl Selection<'_> {
         let Some(selected) = &self.path else { return self.scan_written(visit) };
 
         let no_records = CopyRecords::default();
+        if !self.in_place.is_empty() {
+            let path = PathBuf::new();
+            let top = Found {
+                version: no_records.history.version(&path, Kind::Directory, 0),
+                path: path.clone(),
+                is_sent: true,
+                is_from_job: false,
+                mode: fs::metadata(&selected.source)?.mode() & 0o777,
+                is_closed: false,
+                class: Class::Ordinary,
+            };
+            visit(Location { area: Area::Folder, path }, top)?;
+            return self.scan_in_place(visit);
+        }
         let (root, top, records) = match (&selected.location, self.workspace.copy_root()) {
             (Some(Location { area: Area::Folder, path }), Some((root, records))) => {
                 (root, join(&records.name, path), records)
@@ -270,18 +285,27 @@ impl Selection<'_> {
             })?;
         }
 
-        let records = &CopyRecords::default();
-        for (place, root) in &self.in_place {
-            Scan { root, top, records, is_wanted: |_| false }.run(&mut |found| {
-                let location = Location { area: Area::Folder, path: place.clone() };
-                visit(location, Found { is_sent: false, is_from_job: true, ..found })
-            })?;
-        }
+        self.scan_in_place(visit)?;
 
+        let records = &CopyRecords::default();
         if let Some(root) = &self.workspace.tmp {
             Scan { root, top, records, is_wanted: Class::is_output }.run(&mut |found| {
                 let location = Location { area: Area::Tmp, path: found.path.clone() };
                 if found.is_sent { Ok(()) } else { visit(location, found) }
+            })?;
+        }
+        Ok(())
+    }
+
+    fn scan_in_place(
+        &self,
+        visit: &mut dyn FnMut(Location, Found) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let records = &CopyRecords::default();
+        for (place, root) in &self.in_place {
+            Scan { root, top: Path::new(""), records, is_wanted: |_| false }.run(&mut |found| {
+                let location = Location { area: Area::Folder, path: place.clone() };
+                visit(location, Found { is_sent: false, is_from_job: true, ..found })
             })?;
         }
         Ok(())
@@ -315,6 +339,9 @@ impl Selection<'_> {
         let stored = self.stored(location);
         let (base, inside) = match self.in_place.get(&location.path) {
             Some(source) if location.area == Area::Folder => (source.as_path(), Path::new("")),
+            _ if self.path.is_some() && !self.in_place.is_empty() => {
+                return Err(ErrorKind::NotFound.into());
+            }
             _ => (self.base(stored.area)?, stored.path.as_path()),
         };
         let (directory, path) = match (base.parent(), base.file_name()) {

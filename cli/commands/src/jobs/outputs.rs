@@ -146,16 +146,14 @@ pub(crate) async fn known(client: &Client, job: &api::Ref) -> Known {
 /// Warns if `path` has files that the job has not written. Their reader reports other errors.
 ///
 /// # Errors
-/// As [`written::check_unchanged`].
+/// As [`written::check_not_lost`].
 pub(crate) async fn check_own_files(
     client: &Client,
     job: &api::Ref,
     name: &str,
     path: &Path,
 ) -> Result<(), Failure> {
-    if written::check_unchanged(client, job, name, path).await? {
-        return Ok(());
-    }
+    written::check_not_lost(client, job, name, path).await?;
     let warning = async {
         let outputs = Outputs::find(client, job, "").await.ok()??;
         match outputs.nodes.list_path(path).await {
@@ -163,7 +161,7 @@ pub(crate) async fn check_own_files(
                 Some(printable(&listing.warnings().join("; ")))
             }
             Ok(listing) => listing.submitted_warning(),
-            // The node refuses another writer's file, but a mount reads the folder itself.
+            // The node may refuse another writer's file, and would then refuse the mount too.
             Err(outputs::Error::Incomplete(gaps)) if !outputs.nodes.has_copies => {
                 let Gap::Node { reason, .. } = gaps.first()? else { return None };
                 Some(printable(reason))
@@ -199,12 +197,16 @@ pub(crate) async fn check_mounts(
 
 /// Names the files that the deletion of a job takes along.
 pub(crate) async fn warn_of_deletion(client: &Client, job: &api::Ref) {
-    let name = &job.name;
     if let Some(files) = written::list(client, job).await.as_deref().and_then(written::only_copies)
     {
-        print_message(format!("warning: the only copies of {files} are deleted with {name}"));
+        print_message(format!("warning: the only copies of {files} are deleted with {}", job.name));
     }
+    warn_of_deleted_workspace(client, job).await;
+}
 
+/// Names the files in the private workspaces and `/tmp` folders of a job that is deleted.
+pub(crate) async fn warn_of_deleted_workspace(client: &Client, job: &api::Ref) {
+    let name = &job.name;
     let listing = match known(client, job).await {
         Known::Listed(listing) => listing,
         Known::Unknown => {

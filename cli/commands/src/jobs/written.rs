@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use muster_client::{Client, api};
-use muster_model::{ErrorCode, RunNumber};
+use muster_model::ErrorCode;
 use muster_runs::Description;
 use muster_runs::outputs::{Custody, Entry};
 
@@ -72,29 +72,24 @@ pub(crate) async fn warn_of_only_copies(
     true
 }
 
-/// Warns if a run's path is mounted or served, and the folder no longer has the run's version of
-/// it. Returns whether it has warned. `name` is how the user has named the run.
+/// Checks a run's path before it is mounted or served. `name` is how the user has named the run.
 ///
 /// # Errors
-/// If that name has a number, and none of the run's files are left there.
-pub(crate) async fn check_unchanged(
+/// If the run has written files there, and none of them is left in the folder or in a copy.
+pub(crate) async fn check_not_lost(
     client: &Client,
     job: &api::Ref,
     name: &str,
     path: &Path,
-) -> Result<bool, Failure> {
-    let Some(mut entries) = list(client, job).await else { return Ok(false) };
+) -> Result<(), Failure> {
+    let Some(mut entries) = list(client, job).await else { return Ok(()) };
     entries.retain(|entry| entry.output.overlaps(path.strip_prefix(".").unwrap_or(path)));
-    let is_changed = |entry: &Entry| matches!(entry.custody, Custody::OnlyCopy | Custody::Lost);
-    let Some(names) = names(&entries, is_changed) else { return Ok(false) };
-    let message = format!(
-        "{names} changed after {name} had ended, and a mount or a service reads the folder itself; \
-         `muster model add NAME job://{name}/{}` takes the run's own copy, if there is one",
-        path.display()
-    );
-    if RunNumber::split(name).1.is_some() && entries.iter().all(is_changed) {
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+    let is_lost = |entry: &Entry| entry.custody == Custody::Lost;
+    match names(&entries, is_lost) {
+        Some(names) if entries.iter().all(is_lost) => {
+            let message = format!("{names} changed after {name} had ended, and no copy was kept");
+            Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+        }
+        _ => Ok(()),
     }
-    print_message(format!("warning: {message}"));
-    Ok(true)
 }

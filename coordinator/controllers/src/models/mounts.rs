@@ -2,7 +2,8 @@
 
 use muster_model::annotations::AFTER;
 use muster_model::{
-    Dependency, GangSpec, MODEL_DIR, ModelLocation, Namespace, StorageUri, UserName, VolumeSource,
+    Dependency, GangSpec, MODEL_DIR, ModelLocation, Namespace, RunPath, StorageUri, UserName,
+    VolumeSource,
 };
 use muster_state::State;
 
@@ -69,7 +70,7 @@ pub fn locate_mounts(
 
             let refusal =
                 |source| MountRefusal { address: model.uri.clone(), source: Box::new(source) };
-            let place = locate(scope, user, &model.uri).map_err(refusal)?;
+            let (place, run) = locate(scope, user, &model.uri).map_err(refusal)?;
             unfinished.extend(if_unfinished(scope, parsed).map_err(refusal)?);
 
             // Any node can gather the outputs of a job.
@@ -78,6 +79,7 @@ pub fn locate_mounts(
                 nodes.extend(place.node);
             }
             model.location = place.location;
+            model.run = run;
             model.uri = numbered(state, namespace.as_str(), &model.uri);
         }
         for node in nodes {
@@ -108,7 +110,11 @@ fn if_unfinished(scope: Scope<'_>, uri: StorageUri<'_>) -> Result<Option<Unfinis
     Ok((!is_complete).then(|| Unfinished::Job(name.to_owned())))
 }
 
-fn locate(scope: Scope<'_>, user: Option<&UserName>, uri: &str) -> Result<Place, ModelError> {
+fn locate(
+    scope: Scope<'_>,
+    user: Option<&UserName>,
+    uri: &str,
+) -> Result<(Place, Option<RunPath>), ModelError> {
     let parsed = StorageUri::parse(uri)?;
     if let StorageUri::JobFile { job: name, .. } | StorageUri::Checkpoint { job: name, .. } = parsed
     {
@@ -121,8 +127,9 @@ fn locate(scope: Scope<'_>, user: Option<&UserName>, uri: &str) -> Result<Place,
         if let StorageUri::JobFile { path, .. } = parsed
             && let Some(inside) = outputs::working_path_in_copies(job, path)
         {
-            scope.state.check_path_of_run(job, name, path)?;
-            return Ok(ModelLocation::JobFolder { job: job.uid.clone(), path: inside }.into());
+            let run = outputs::mounted_run(scope.state, job, name, path)?;
+            let location = ModelLocation::JobFolder { job: job.uid.clone(), path: inside };
+            return Ok((location.into(), run));
         }
     }
 
@@ -134,5 +141,5 @@ fn locate(scope: Scope<'_>, user: Option<&UserName>, uri: &str) -> Result<Place,
         revision: "",
     };
     let mount = resolve_model(scope.state, scope.namespace, &request)?;
-    Ok(Place { location: mount.source.location, node: mount.node })
+    Ok((Place { location: mount.source.location, node: mount.node }, mount.source.run))
 }

@@ -83,8 +83,8 @@ pub enum OutputFiles {
         job: JobId,
         location: ModelLocation,
         other_runs: OtherRuns,
-        /// Whether the job's node looks the location up in its list of the run's outputs.
-        is_listed: bool,
+        /// The path that the job's node looks up in its list of the run's outputs, if any.
+        listed_path: Option<String>,
     },
     /// `path` in a checkpoint. Each of the job's nodes may have only some shards, in any of the
     /// `folders`.
@@ -185,9 +185,12 @@ fn last_unrepeated_step(spans: &[Span], checkpoint: CheckpointId) -> Option<Trai
 
 fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<ModelOutput, ModelError> {
     let job = outputs::find_job(scope, name)?;
-    let (location, is_listed) = outputs::job_output(scope, name, path)?;
+    let run = outputs::run_path(scope.state, job, name, path)?;
+    let location = outputs::job_file(scope, job, path, run.as_ref())?.location;
+    let has_stopped = !scope.state.has_live_replicas(job.id);
+    let listed_path = if has_stopped { run.map(|run| run.path) } else { None };
     let other_runs = OtherRuns::for_name(name);
-    let files = OutputFiles::JobFile { job: job.id, location, other_runs, is_listed };
+    let files = OutputFiles::JobFile { job: job.id, location, other_runs, listed_path };
     let best = checkpoint(scope, name, Some(BEST_PIN), "").ok().map(Box::new);
     Ok(ModelOutput { origin: origin_of_files(scope.state, job), files, best })
 }

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use muster_kinds::ResourceStatus as _;
 use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
 use muster_model::copies::Durability;
+use muster_model::observation::OtherRuns;
 use muster_model::{
-    Checkpoint, ContainerSpec, EnvSource, JobName, ModelLocation, NodeId, SourceKind, Uid,
+    Checkpoint, ContainerSpec, EnvSource, JobName, ModelLocation, NodeId, RunPath, SourceKind, Uid,
     VolumeSource,
 };
 use muster_pipelines::{Artifact, StepFolder, in_bucket};
-use muster_state::{Job, Training};
+use muster_state::{Job, SharedDirectory, State, Training};
 
 use super::{ModelError, Place, Scope, remote};
 use crate::runs::{ARTIFACT_CLAIM, CLAIM_ROOT, RunProgress, STORAGE_SECRET, run_progress};
@@ -90,31 +91,70 @@ pub(super) fn checkpoint(
     }
 }
 
-pub(super) fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<Place, ModelError> {
-    let job = find_job(scope, name)?;
-    scope.state.check_path_of_run(job, name, path)?;
-    in_working_directory(scope, job, path)
-}
-
-/// Like [`job_file`], for a reader that asks the job's node. Also returns whether the location is a
-/// path that this node looks up in its list of the run's outputs.
-pub(super) fn job_output(
-    scope: Scope<'_>,
+/// Checks a path in the working directory of a job that was named by `name`. Returns what the list
+/// of its outputs is asked, if the path is in the user's folders.
+pub(super) fn run_path(
+    state: &State,
+    job: &Job,
     name: &str,
     path: &str,
-) -> Result<(ModelLocation, bool), ModelError> {
-    let job = find_job(scope, name)?;
-    let inside =
-        if path.starts_with('/') { path.into() } else { join(working_directory(job), path) };
-    let has_stopped_in_place = job.folder_in_place().is_some()
-        && !scope.state.has_live_replicas(job.id)
-        && !inside.starts_with('/')
-        && !inside.contains("..");
-    if !has_stopped_in_place && scope.state.outputs_at(job, path).is_empty() {
-        return Ok((job_file(scope, name, path)?.location, false));
+) -> Result<Option<RunPath>, SharedDirectory> {
+    let inside = join(working_directory(job), path);
+    let is_in_workspace = !inside.starts_with('/') && !inside.contains("..");
+    let is_shared = job.folder_in_place().is_some()
+        || job.has_private_workspace() && !state.is_private_path(job, path)?;
+    let may_be_listed = is_in_workspace && is_shared || !state.outputs_at(job, path).is_empty();
+
+    let checked = state.check_without_list(job, name, path);
+    let needs_list = checked.is_err();
+    if !may_be_listed || !state.list_decides(job, name, path) {
+        checked?;
     }
-    scope.state.check_output(job, name, path)?;
-    Ok((ModelLocation::Path(inside), true))
+    let other_runs = OtherRuns::for_name(name);
+    let run = RunPath { job: job.uid.clone(), path: inside, other_runs, needs_list };
+    Ok(may_be_listed.then_some(run))
+}
+
+/// Like [`run_path`], for a replica, whose agent may be too old to ask the list.
+pub(super) fn mounted_run(
+    state: &State,
+    job: &Job,
+    name: &str,
+    path: &str,
+) -> Result<Option<RunPath>, SharedDirectory> {
+    if state.mounts_use_lists() {
+        run_path(state, job, name, path)
+    } else {
+        state.check_without_list(job, name, path).map(|()| None)
+    }
+}
+
+/// Locates a path in a job's working directory. `run` is the result of [`run_path`].
+pub(super) fn job_file(
+    scope: Scope<'_>,
+    job: &Job,
+    path: &str,
+    run: Option<&RunPath>,
+) -> Result<Place, ModelError> {
+    let in_copies = working_path_in_copies(job, path);
+    let needs_list = run.is_some_and(|run| run.needs_list);
+    let is_private = in_copies.is_some()
+        && scope.state.is_private_path(job, path).map_err(SharedDirectory::from)?;
+    if !needs_list && !is_private {
+        job.check_shared_path(path)?;
+    }
+    if let Some(inside) = in_copies {
+        return in_sent_folder(scope, job, inside);
+    }
+
+    let path = join(working_directory(job), path);
+    if path.starts_with('/') {
+        return locate(scope, job, &path);
+    }
+    let submitted = job.submit_dir.as_deref();
+    let submitted = submitted.ok_or_else(|| ModelError::NoDirectory(job.key.name.to_string()))?;
+    let node = if needs_list { scope.state.isolated_node_with_list(job) } else { None };
+    Ok(Place { location: ModelLocation::Path(join(submitted, &path)), node })
 }
 
 /// Locates a folder that rank 0 of a job may still write to.
@@ -123,7 +163,7 @@ pub(super) fn live_folder(scope: Scope<'_>, name: &str, path: &str) -> Result<Pl
     let mut place = if path.starts_with('/') {
         locate(scope, job, path)?
     } else {
-        in_working_directory(scope, job, path)?
+        job_file(scope, job, path, None)?
     };
 
     // Other nodes may not share the file system.
@@ -131,21 +171,6 @@ pub(super) fn live_folder(scope: Scope<'_>, name: &str, path: &str) -> Result<Pl
         place.node = Some(node_name(scope, job, first_node(scope, job))?);
     }
     Ok(place)
-}
-
-fn in_working_directory(scope: Scope<'_>, job: &Job, path: &str) -> Result<Place, ModelError> {
-    if let Some(inside) = working_path_in_copies(job, path) {
-        scope.state.check_own_path(job, path)?;
-        return in_sent_folder(scope, job, inside);
-    }
-    job.check_shared_path(path)?;
-    let path = join(working_directory(job), path);
-    if path.starts_with('/') {
-        return locate(scope, job, &path);
-    }
-    let submitted = job.submit_dir.as_deref();
-    let submitted = submitted.ok_or_else(|| ModelError::NoDirectory(job.key.name.to_string()))?;
-    Ok(ModelLocation::Path(join(submitted, &path)).into())
 }
 
 fn working_directory(job: &Job) -> &str {

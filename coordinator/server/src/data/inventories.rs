@@ -33,7 +33,8 @@ pub(crate) enum Purpose {
 }
 
 /// Takes the inventories of nodes and records the changes. `state` must be from before this call.
-/// Returns the answers, without their items.
+/// Returns the answers. Their only items are the sizes of the copies of outputs, under the names of
+/// the records that include those.
 pub(crate) async fn take_inventories(
     context: &DataContext,
     state: Arc<State>,
@@ -109,10 +110,16 @@ fn commands(
 
     let mut updates = records.obsolete();
     for (node, answer) in answers.iter_mut() {
-        let mut items = Items { state, teams: &teams, found: BTreeMap::new() };
+        let mut items =
+            Items { state, teams: &teams, found: BTreeMap::new(), output_bytes: BTreeMap::new() };
         for item in std::mem::take(&mut answer.items) {
             items.add(item, *node, is_exact);
         }
+        answer.items.extend(items.output_bytes.iter().map(|(key, bytes)| wire::InventoryItem {
+            data: Some(wire_name(key)),
+            output_bytes: *bytes,
+            ..wire::InventoryItem::default()
+        }));
         // Otherwise the data sets would count twice.
         if items.found.keys().any(|key| key.kind == DataKind::DataSet) {
             items.found.retain(|key, _| key.kind != DataKind::Cache || key.name != KEPT_DATA_SETS);
@@ -169,6 +176,8 @@ struct Items<'s> {
     /// The namespace of each Unix id.
     teams: &'s BTreeMap<String, &'s String>,
     found: BTreeMap<DataKey, FoundData>,
+    /// What the copies of outputs take among the logs.
+    output_bytes: BTreeMap<DataKey, u64>,
 }
 
 impl Items<'_> {
@@ -211,6 +220,9 @@ impl Items<'_> {
         let is_unconfirmed = data.kind == DataKind::Outputs && data.bytes.is_none() && !is_exact;
         if is_unconfirmed && self.state.tables().data.get(&key).is_none() {
             return;
+        }
+        if item.output_bytes > 0 {
+            *self.output_bytes.entry(key.clone()).or_default() += item.output_bytes;
         }
         match self.found.entry(key) {
             Entry::Vacant(entry) => {

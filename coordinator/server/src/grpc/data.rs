@@ -73,8 +73,11 @@ impl Listing {
                 && has_node(&record.node)
                 && self.caller.views(&key.namespace)
         });
-        let items: Vec<wire::DataItem> =
-            records.map(|(key, record)| item(state, key, record)).collect();
+        let items = records.map(|(key, record)| wire::DataItem {
+            output_bytes: self.output_bytes(key),
+            ..item(state, key, record)
+        });
+        let items = Vec::from_iter(items);
 
         let sees_nodes = ObjectType::named("nodes")
             .is_ok_and(|nodes| nodes.authorize(&self.caller, "list", "", None).is_ok());
@@ -89,6 +92,14 @@ impl Listing {
             replies.push(wire::ListDataReply { nodes: Vec::new(), items: chunk.to_vec() });
         }
         replies
+    }
+
+    /// Returns what the copies of outputs take in a record, as its node has just reported.
+    fn output_bytes(&self, key: &DataKey) -> u64 {
+        let (Place::Node(node), Some(answers)) = (key.place, &self.answers) else { return 0 };
+        let name = Some(wire_name(key));
+        let items = answers.get(&node).into_iter().flat_map(|answer| &answer.items);
+        items.filter(|item| item.data == name).map(|item| item.output_bytes).sum()
     }
 
     fn disk(&self, id: NodeId, node: &Node, shows_size: bool) -> wire::NodeDisk {
@@ -155,6 +166,7 @@ fn item(state: &State, key: &DataKey, record: &DataRecord) -> wire::DataItem {
         node: record.node.clone(),
         owner: record.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
         bytes: record.bytes,
+        output_bytes: 0,
         state: item_state.into(),
         is_only_copy,
         is_of_earlier_runs,

@@ -49,8 +49,11 @@ pub(super) async fn files(
 
     permission?;
     if let Some(files) = request.files.as_ref().filter(|files| !files.written) {
-        let uid = Uid(request.job_uid.clone());
-        super::outputs::check_path(context, &uid, &name, &files.path, false).await?;
+        let check =
+            |state: &State| state.check_without_list(state.job(id)?, &name, &files.path).err();
+        if let Some(refusal) = context.read(check).await? {
+            return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, refusal.to_string()));
+        }
     }
 
     let has_started = request.generation > 0;

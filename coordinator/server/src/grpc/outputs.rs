@@ -64,7 +64,17 @@ pub(super) async fn ask(
 
     if let Some(path) = question.as_ref().and_then(|question| question.path.as_ref()) {
         let path = String::from_utf8_lossy(path);
-        check_path(context, &found.uid, &job.name, &path, found.is_first(&node)).await?;
+        let is_first = found.is_first(&node);
+        let check = |state: &State| {
+            let run = state.job(state.job_by_uid(&found.uid)?)?;
+            if is_first && state.list_decides(run, &job.name, &path) {
+                return None;
+            }
+            state.check_without_list(run, &job.name, &path).err()
+        };
+        if let Some(refusal) = context.read(check).await? {
+            return Err(not_found(refusal.to_string()));
+        }
     }
 
     if question.as_ref().is_some_and(|question| question.operation() == Operation::Remove) {
@@ -78,31 +88,6 @@ pub(super) async fn ask(
     let answer = node.holder.ask(question.unwrap_or_default());
     let pieces = answer.map_ok(|data| wire::FilesPiece { data });
     Ok(Box::pin(pieces.map_err(|error| not_found(error.to_string()))))
-}
-
-/// Refuses to pass off the file of a later run as that of an earlier one. `may_use_copies` is
-/// whether the node that is asked knows the outputs of a run in place.
-pub(super) async fn check_path(
-    context: &ApiContext,
-    uid: &Uid,
-    name: &str,
-    path: &str,
-    may_use_copies: bool,
-) -> Result<(), Status> {
-    let check = |state: &State| {
-        let job = state.job(state.job_by_uid(uid)?)?;
-        if may_use_copies {
-            return state.check_output(job, name, path).err();
-        }
-        state
-            .check_own_path(job, path)
-            .and_then(|()| state.check_path_of_run(job, name, path))
-            .err()
-    };
-    match context.read(check).await? {
-        Some(error) => Err(not_found(error.to_string())),
-        None => Ok(()),
-    }
 }
 
 /// Outputs are removed only while no rank can use them.

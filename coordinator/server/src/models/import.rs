@@ -163,9 +163,10 @@ impl<'a> Importer<'a> {
         warnings: &mut Vec<String>,
     ) -> Result<(Imported, VersionOrigin), ImportError> {
         let files = match &output.files.clone() {
-            OutputFiles::JobFile { job, location, other_runs, is_listed } => {
+            OutputFiles::JobFile { job, location, other_runs, listed_path } => {
+                let listed_path = listed_path.as_deref();
                 let (files, writers) =
-                    self.job_file(*job, location, *other_runs, *is_listed, warnings).await?;
+                    self.job_file(*job, location, *other_runs, listed_path, warnings).await?;
                 if self.is_version {
                     writers.date_metrics(self.context, self.state, *job, &mut output).await;
                 }
@@ -215,21 +216,22 @@ impl<'a> Importer<'a> {
         job: JobId,
         location: &ModelLocation,
         other_runs: OtherRuns,
-        is_listed: bool,
+        listed_path: Option<&str>,
         warnings: &mut Vec<String>,
     ) -> Result<(Files, Writers), ImportError> {
         let first = self.sources(job, location, "")?.into_iter().next();
         let first = first.ok_or(ImportError::OutOfReach)?;
         let nodes = self.context.calls.nodes_with_outputs(self.state, job, None, other_runs);
         // All nodes see any other location alike, and older agents only send archives.
-        let is_listed = is_listed || matches!(location, ModelLocation::JobFolder { .. });
+        let is_listed =
+            listed_path.is_some() || matches!(location, ModelLocation::JobFolder { .. });
         let (true, Ok(nodes)) = (is_listed, nodes) else {
             return Ok((self.read(first).await?, Writers::default()));
         };
 
-        let path = match location {
-            ModelLocation::Path(path) if path.starts_with('/') => path.clone(),
-            _ => first.request.files.map(|files| files.path).unwrap_or_default(),
+        let path = match listed_path {
+            Some(path) => path.to_owned(),
+            None => first.request.files.map(|files| files.path).unwrap_or_default(),
         };
         let listing = nodes.list_path(Path::new(&path)).await.map_err(io::Error::other)?;
         listing.require_complete().map_err(io::Error::other)?;

@@ -7,7 +7,7 @@ use muster_apiserver::RestContext;
 use muster_controllers::{ModelOutput, OutputFiles};
 use muster_folders::outputs::Listing;
 use muster_kinds::models::Maker;
-use muster_model::{JobId, ModelLocation, Namespace};
+use muster_model::{JobId, Namespace};
 use muster_state::State;
 
 /// Who has written some files, according to their node.
@@ -37,13 +37,7 @@ impl Writers {
         state: &State,
         files: &OutputFiles,
     ) -> io::Result<Self> {
-        let OutputFiles::JobFile {
-            job,
-            location: ModelLocation::Path(path),
-            other_runs,
-            is_listed: true,
-        } = files
-        else {
+        let OutputFiles::JobFile { job, other_runs, listed_path: Some(path), .. } = files else {
             return Ok(Self::default());
         };
         let nodes = context.calls.nodes_with_outputs(state, *job, None, *other_runs);

@@ -62,6 +62,10 @@ impl AgentCalls {
             for holder in holders.nodes.iter_mut().filter(|holder| holder.rank == Rank(0)) {
                 holder.node = state.node_with_logs(job, holder.node);
             }
+            // The job of a manifest has no known holders while it is suspended.
+            if holders.nodes.is_empty() {
+                holders.nodes.extend(state.node_with_list(job).map(OutputHolder::unknown));
+            }
         }
 
         self.job_nodes(
@@ -71,6 +75,19 @@ impl AgentCalls {
             rank.is_none() && copies_precede_start(job),
             other_runs,
         )
+    }
+
+    /// Returns only `node`, which has the list of a run's outputs.
+    ///
+    /// # Errors
+    /// If it cannot list files.
+    pub fn node_with_list(
+        self: &Arc<Self>,
+        state: &State,
+        job: &Job,
+        node: NodeId,
+    ) -> Result<JobNodes, NoListing> {
+        self.job_nodes(state, job, vec![OutputHolder::unknown(node)], false, OtherRuns::Refused)
     }
 
     /// Returns all nodes of the cluster, for a job that may have left files on any of them. Their

@@ -26,6 +26,11 @@ impl Draft<'_> {
         if !self.supports(Feature::InputDigests) {
             observation.inputs.clear();
         }
+        if self.supports(Feature::SharedOutputs) {
+            record.observer = self.replica(id).map(|replica| replica.node);
+        } else if let Some(outputs) = &mut observation.outputs {
+            outputs.retain(|output| output.link.is_none());
+        }
         record.observation = self.share_value(&observation);
         if run.code.is_some() {
             record.observed_code.clone_from(&run.code);

@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use muster_model::observation::{Observation, Output, Writer};
+use muster_model::observation::{Observation, OtherRuns, Output, Writer};
 use muster_model::run_record::LeftOut;
 use muster_model::{
     ExitStatus, JobId, JobKey, JobName, NodeId, NodeName, Rank, ReplicaId, Resources, Uid,
 };
-use muster_outputs::in_place::{Finding, Journal, Rival, Role, Source, Version};
+use muster_outputs::in_place::{Doubt, Finding, Journal, Rival, Role, Source, Version};
 use muster_state::{Body, ObservedRun, Owned, RecordCode, RegisterNode, Reported, Restore, State};
 
 use crate::world::{Shape, World, key};
@@ -35,6 +35,12 @@ enum Stage {
     HasRead,
     HasWritten,
     Ended,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Reader {
+    Copy,
+    Mount,
 }
 
 struct Run {
@@ -259,7 +265,15 @@ impl History {
                 let is_kept = has_room && writer != Writer::Contested;
                 let path = path.clone();
                 let modified_ns = *modified_ns;
-                outputs.push(Output { path, files: None, size: 1, modified_ns, writer, is_kept });
+                outputs.push(Output {
+                    path,
+                    files: None,
+                    link: None,
+                    size: 1,
+                    modified_ns,
+                    writer,
+                    is_kept,
+                });
             }
         }
 
@@ -281,10 +295,13 @@ impl History {
         self.world.end(run.replica(), ExitStatus::Code(0));
     }
 
-    /// Returns the run whose model `muster cp` delivers without a warning.
-    fn fetch(&self, run: &Run, name: &str) -> Option<usize> {
+    /// Returns the run whose model a reader delivers without a doubt about its writer.
+    fn fetch(&self, run: &Run, name: &str, reader: Reader) -> Option<usize> {
         let state = &self.world.state;
-        state.check_output(state.job(run.job)?, name, &run.model).ok()?;
+        let job = state.job(run.job)?;
+        if !state.list_decides(job, name, &run.model) {
+            state.check_without_list(job, name, &run.model).ok()?;
+        }
         let live = self.models.get(&run.model).copied();
         let Some(ended) = state.ended_run(run.job) else { return Some(live?.0) };
 
@@ -302,9 +319,13 @@ impl History {
             has_later_files: live.map(|live| live.1) > run.ended,
             ..Finding::default()
         };
-        match finding.decide() {
+        let decided = match reader {
+            Reader::Copy => finding.decide(),
+            Reader::Mount => finding.decide_for_mount(OtherRuns::for_name(name)),
+        };
+        match decided {
             Ok((Source::Folder, None)) => Some(live?.0),
-            Ok((Source::Copies, None)) => run.copy,
+            Ok((Source::Copies, None | Some(Doubt::Copied))) => run.copy,
             _ => None,
         }
     }
@@ -322,13 +343,15 @@ impl History {
 
             let plain = run.name.split('@').next().filter(|name| self.find(name) == Some(job));
             for name in plain.into_iter().chain([run.name.as_str()]) {
-                match self.fetch(run, name) {
+                let fetched = self.fetch(run, name, Reader::Copy);
+                assert_eq!(fetched, self.fetch(run, name, Reader::Mount), "{name}");
+                match fetched {
                     Some(writer) if writer != index => drop(faults.insert(Fault::OtherRunsModel)),
                     fetched => self.fetched += usize::from(fetched.is_some()),
                 }
             }
 
-            // A mount reads the folder itself, so it is refused once the model is overwritten.
+            // A reader of the folder itself is refused once the model is overwritten.
             let state = &self.world.state;
             let last_writer = self.models.get(&run.model).map(|(writer, _)| *writer);
             if run.output.as_ref().is_some_and(|it| it.writer.is_own())
@@ -336,7 +359,7 @@ impl History {
                 && self.runs[last_writer.unwrap()].output.is_some()
                 && self.lost.is_empty()
                 && !state.ended_run(job).is_some_and(|it| it.has_unseen_rival)
-                && state.check_path_of_run(state.job(job).unwrap(), "", &run.model).is_ok()
+                && state.check_without_list(state.job(job).unwrap(), "", &run.model).is_ok()
             {
                 faults.insert(Fault::OtherRunsModel);
             }
@@ -374,9 +397,11 @@ fn explore(seeds: u64, version: &str) -> (BTreeMap<Fault, u64>, usize) {
 }
 
 fn assert_true_records(seeds: u64) {
-    let (faults, fetched) = explore(seeds, "0.6.0");
-    assert_eq!(faults, BTreeMap::new());
-    assert!(fetched as u64 > seeds, "refusing everything is no solution: {fetched}");
+    for version in ["0.6.0", "0.7.0"] {
+        let (faults, fetched) = explore(seeds / 2, version);
+        assert_eq!(faults, BTreeMap::new(), "{version}");
+        assert!(fetched as u64 > seeds / 2, "refusing everything is no solution: {fetched}");
+    }
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! The list of a run's outputs is true wherever it writes, and all readers use it.
 
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt as _, symlink};
 
-use muster_tests::{Role, has_programs, until};
-use serde_json::Value;
+use muster_tests::{Job, Role, has_programs, until};
+use serde_json::{Value, json};
 
 use super::{Project, fetch, muster};
 
@@ -17,25 +17,34 @@ for path in sys.argv[2:]:
 "#;
 
 /// Returns a project whose `out` is a link to `../disk`.
-fn project_with_link() -> Option<Project> {
+pub(super) fn project_with_link() -> Option<Project> {
     let project = has_programs(&["python3"]).then(|| Project::new("save.py", SAVE))?;
     fs::create_dir(project.folder.join("../disk")).unwrap();
     symlink("../disk", project.folder.join("out")).unwrap();
     Some(project)
 }
 
-fn run(project: &Project, options: &str, command: &str) -> String {
+pub(super) fn run(project: &Project, options: &str, command: &str) -> String {
     let line = format!("--no-install {options} -- {command}");
     let outcome = project.run(&Vec::from_iter(line.split_whitespace())).ok();
     outcome.stdout + &outcome.stderr
 }
 
-fn read(project: &Project, path: &str) -> Option<String> {
+pub(super) fn read(project: &Project, path: &str) -> Option<String> {
     fs::read_to_string(project.folder.join(path)).ok()
 }
 
+/// Returns what a job reads in a file that it mounts, or `None` if the mount is refused.
+pub(super) fn mounted(project: &Project, address: &str) -> Option<String> {
+    let file = address.rsplit('/').next().unwrap();
+    let line = format!("run --rm --no-install --volume {address}:/in -- cat /in/{file}");
+    let outcome = muster(project, &line);
+    let text = outcome.stdout.trim_start_matches("[worker-0] ").trim_end();
+    (outcome.code == 0).then(|| text.to_owned())
+}
+
 /// Returns the path and the custody of each output, once none is being copied.
-fn wrote(project: &Project, run: &str) -> Vec<String> {
+pub(super) fn wrote(project: &Project, run: &str) -> Vec<String> {
     until("the copies are complete", || {
         let description = muster(project, &format!("describe {run} -o json")).ok().json();
         let entries = description["run"]["wrote"].as_array().unwrap();
@@ -47,41 +56,29 @@ fn wrote(project: &Project, run: &str) -> Vec<String> {
 }
 
 #[test]
-fn all_readers_give_a_run_its_own_model_behind_a_link_or_a_share() {
+fn a_directory_outside_without_copies_has_only_the_outputs() {
     let Some(project) = project_with_link() else { return };
-    fs::create_dir(project.folder.join("shared")).unwrap();
-    project.write("save.sh", "printf $1 > $2");
-    for (name, options, program, path) in [
-        ("linked", "", "python3 save.py", "out/a.pt"),
-        ("native", "", "sh save.sh", "out/b.pt"),
-        ("private", "--workspace private", "python3 save.py", "out/c.pt"),
-        ("sharing", "--workspace private --share shared", "python3 save.py", "shared/d.pt"),
-    ] {
-        for weights in ["good", "bad"] {
-            run(
-                &project,
-                &format!("--name {name} {options}"),
-                &format!("{program} {weights} {path}"),
-            );
-        }
-        assert_eq!(wrote(&project, &format!("{name}@1")), [format!("{path} onlyCopy")]);
-        assert_eq!(wrote(&project, name), [format!("{path} kept")]);
-        assert_eq!(fetch(&project, &format!("{name}@1:{path}")).unwrap(), "good");
-        let pruned = muster(&project, &format!("disk prune {name} --outputs --dry-run")).ok();
-        assert!(pruned.stderr.contains(&format!("only copies of {path}")), "{pruned:#?}");
-        muster(&project, &format!("model add {name}-net job://{name}@1/{path}")).ok();
-        let file = path.rsplit('/').next().unwrap();
-        assert_eq!(fetch(&project, &format!("model://{name}-net@1/{file}")).unwrap(), "good");
+    fs::create_dir(project.folder.join("../models")).unwrap();
+    project.write("../models/other.pt", "");
+    run(&project, "", "python3 save.py own ../models/net.pt ../models/credentials.json");
+    wrote(&project, "save");
+    let logs = fs::read_dir(project.instance.data().join("agent/logs")).unwrap();
+    fs::remove_dir_all(logs.flatten().next().unwrap().path().join("kept")).unwrap();
 
-        muster(&project, &format!("cp job://{name}@1 ../{name}")).ok();
-        assert_eq!(read(&project, &format!("../{name}/{path}")).unwrap(), "good");
-        let mount = format!("run --no-install --volume job://{name}@1/{path}:/in -- true");
-        assert_eq!(muster(&project, &mount).code, 3, "{name}");
+    muster(&project, "cp save:../models ../copy").ok();
+    assert_eq!(read(&project, "../copy/net.pt").unwrap(), "own");
+    assert_eq!(fs::read_dir(project.folder.join("../copy")).unwrap().count(), 1);
+}
+
+#[test]
+fn the_deletion_of_a_run_takes_its_copies_and_leaves_the_originals() {
+    let Some(project) = project_with_link() else { return };
+    for weights in ["good", "bad"] {
+        run(&project, "--name linked", &format!("python3 save.py {weights} out/a.pt"));
     }
-
     muster(&project, "delete linked").ok();
     let logs = project.instance.data().join("agent/logs");
-    until("its copies are deleted", || (fs::read_dir(&logs).unwrap().count() == 7).then_some(()));
+    until("its copies are deleted", || (fs::read_dir(&logs).unwrap().count() == 1).then_some(()));
     assert_eq!(read(&project, "out/a.pt").unwrap(), "bad");
 }
 
@@ -96,6 +93,64 @@ fn the_only_copy_of_a_suspended_run_is_known() {
 
     run(&project, "--name other", "sh wait.sh second 0");
     assert_eq!(wrote(&project, "fit"), ["out/last.pt onlyCopy"]);
+}
+
+#[test]
+fn the_only_copy_of_a_suspended_manifest_is_known() {
+    let project = Project::new("fit.sh", "printf second > last.pt");
+    let job = Job::shell("waiting", 0, "printf first > last.pt; echo saved; sleep 999");
+    let job = job.write(&project.folder);
+    muster(&project, &format!("run -d --workspace shared {}", job.display())).ok();
+    project.instance.wait_for_logs("waiting", "saved", 1);
+    muster(&project, "suspend waiting").ok();
+    until("its copy is kept", || {
+        let description = muster(&project, "describe waiting -o json").ok().json();
+        (description["run"]["wrote"][0]["custody"] == "kept").then_some(())
+    });
+
+    run(&project, "", "sh fit.sh");
+    assert_eq!(fetch(&project, "waiting:last.pt").unwrap(), "first");
+    let deleted = muster(&project, "delete waiting").ok();
+    assert!(deleted.stderr.contains("only copies of last.pt"), "{deleted:#?}");
+}
+
+#[test]
+fn a_forged_list_delivers_no_secret() {
+    let Some(project) = project_with_link() else { return };
+    fs::create_dir(project.folder.join("../vault")).unwrap();
+    project.write("../vault/credentials.json", "secret");
+    run(&project, "", "python3 save.py own model.pt");
+    assert_eq!(wrote(&project, "save"), ["model.pt kept"]);
+
+    let vault = project.folder.join("../vault").canonicalize().unwrap();
+    let secret = vault.join("credentials.json");
+    let logs = fs::read_dir(project.instance.data().join("agent/logs")).unwrap();
+    let logs = logs.flatten().next().unwrap().path();
+    let mut list: Value =
+        serde_json::from_slice(&fs::read(logs.join("outputs.json")).unwrap()).unwrap();
+    let found = secret.metadata().unwrap();
+    let time = found.mtime() * 1_000_000_000 + found.mtime_nsec();
+    let entry = |path: Value, link: Value| {
+        json!({
+            "path": path, "link": link, "size": 6, "modifiedNs": time, "writer": "Observed",
+            "isKept": true,
+        })
+    };
+    list["outputs"] = json!([
+        entry(json!(secret), Value::Null),
+        entry(json!("linked"), json!(secret)),
+        entry(json!("planted/credentials.json"), Value::Null),
+    ]);
+    fs::write(logs.join("outputs.json"), list.to_string()).unwrap();
+    symlink(&vault, logs.join("kept/planted")).unwrap();
+
+    let outside = [secret.display().to_string(), vault.display().to_string()];
+    for path in [&outside[0], &outside[1], "linked", "planted", "planted/credentials.json"] {
+        assert_eq!(muster(&project, &format!("cp save:{path} ../copy")).code, 3, "{path}");
+    }
+    muster(&project, "cp job://save ../all");
+    let all = project.folder.join("../all");
+    assert!(!all.join("outside-folder").exists() && !all.join("planted").exists());
 }
 
 #[test]
@@ -146,6 +201,7 @@ fn a_file_that_changed_after_a_run_is_not_its_own() {
 
         project.write(&format!("{name}.pt"), "by hand");
         assert_eq!(fetch(&project, &format!("{name}@1:{name}.pt")), None);
+        assert_eq!(mounted(&project, &format!("job://{name}@1/{name}.pt")), None);
         let added = muster(&project, &format!("model add {name}-net {name}:{name}.pt")).ok();
         assert!(added.stderr.contains("changed after the run had ended"), "{added:#?}");
         let shown = muster(&project, &format!("model show {name}-net@1")).ok().stdout;
@@ -153,10 +209,9 @@ fn a_file_that_changed_after_a_run_is_not_its_own() {
     }
 
     project.write("model.pt", "by hand");
-    let mounted = run(&project, "-d --volume job://first/model.pt:/in", "true");
-    assert!(mounted.contains("model.pt changed after first had ended"), "{mounted}");
-    let numbered = muster(&project, "run --no-install --volume job://first@1/model.pt:/in -- true");
-    assert_eq!(numbered.code, 3, "{numbered:#?}");
+    for name in ["first", "first@1"] {
+        assert_eq!(mounted(&project, &format!("job://{name}/model.pt")).unwrap(), "first");
+    }
 }
 
 #[test]
@@ -273,7 +328,7 @@ fn a_model_gets_the_metrics_from_when_it_was_written() {
 
 /// Runs overwrite each other's models in all layouts, between edits and crashes during copies.
 #[test]
-#[ignore = "long: 60 runs and several crashes"]
+#[ignore = "long: 120 runs and several crashes"]
 fn every_run_of_a_random_history_delivers_its_own_model() {
     const LAYOUTS: [(&str, &str); 7] = [
         ("", "model.pt"),
@@ -299,7 +354,8 @@ fn every_run_of_a_random_history_delivers_its_own_model() {
             // A large file delays the copy of the model, and a failure does not wait for that.
             let is_crashing = below(5) == 0;
             let rest = if is_crashing { "truncate -s 200M out/large; false" } else { "true" };
-            let script = format!("python3 save.py {number} {path}; {rest}");
+            let link = "ln -sf model.pt out/last.pt";
+            let script = format!("python3 save.py {number} {path}; {link}; {rest}");
             let words = format!("--name fit --no-install --max-restarts 0 {options} -- sh -c");
             let outcome = project.run(&Vec::from_iter(words.split_whitespace().chain([&*script])));
             assert_eq!(outcome.code, i32::from(is_crashing), "{outcome:#?}");
@@ -319,6 +375,10 @@ fn every_run_of_a_random_history_delivers_its_own_model() {
             let model = fetch(&project, &format!("fit@{number}:{path}"));
             let is_excused = model.is_none() && options == "--no-record";
             assert!(is_excused || model == Some(number.to_string()), "{seed} {number}: {model:?}");
+            assert_eq!(mounted(&project, &format!("job://fit@{number}/{path}")), model, "{seed}");
+            if path == "out/model.pt" {
+                assert_eq!(fetch(&project, &format!("fit@{number}:out/last.pt")), model, "{seed}");
+            }
         }
     }
 }

@@ -5,12 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_blobs::Digest;
-use muster_model::{LaunchSpec, ModelLocation, ModelSource, OutputsSource};
+use muster_model::{LaunchSpec, ModelLocation, ModelSource};
 use muster_privileges::{Confinement, access_files, ownership};
 use muster_proto::v1::DataSetId;
 use serde_json::json;
 
-use super::{Error, Located, Provider, digest};
+use super::{Error, Located, Provider, RunSource, digest};
 use crate::child::TaskError;
 use crate::content::{Content, Extent, Files};
 use crate::fetcher::is_archive;
@@ -94,42 +94,68 @@ impl Provider<'_> {
         let found = access_files(rights.as_ref(), || fs::metadata(&path)).flatten();
         let is_folder = found.as_ref().is_ok_and(fs::Metadata::is_dir);
 
-        if model.is_copied || !is_folder && is_archive(&path) {
-            return self.through_cache(spec, model, |provider| {
-                let account = rights.as_ref().map(|rights| rights.account.uid);
-                let mut key = digest(json!([spec.job.namespace, account, model]));
-                // An earlier copy may hold other content.
-                if let Some(pin) = provider.required_pin() {
-                    key = digest(json!([key, pin.digest]));
-                }
-                if let Some(lease) = provider.node.store.lease(key) {
-                    return Ok(lease.into());
-                }
-
-                if let ModelLocation::JobFolder { job, path } = &model.location
-                    && let Some(source) = provider.node.outputs.iter().find(|it| it.job == *job)
-                {
-                    let gathered = provider.gather(model, source, path, key);
-                    let failed = |source| Error::Outputs { uri: model.uri.clone(), source };
-                    return Ok(gathered.map_err(failed)?.into());
-                }
-
-                found.map_err(|error| failed(error.into()))?;
-                Ok(provider.copy(model, &path, rights, key, &[]).map_err(failed)?.into())
-            });
+        let account = rights.as_ref().map(|rights| rights.account.uid);
+        let mut key = digest(json!([spec.job.namespace, account, model]));
+        // An earlier copy may hold other content.
+        if let Some(pin) = self.required_pin() {
+            key = digest(json!([key, pin.digest]));
         }
 
-        let is_file = found.map_err(|error| failed(error.into()))?.is_file();
-        Ok(Located { path, is_file, is_cached: false, rights })
+        // A restart continues with the copy of a run's files, also if the run has been deleted.
+        let is_cached = model.is_copied
+            || !is_folder && is_archive(&path)
+            || model.run.is_some() && self.node.store.lease(key).is_some();
+        let known = if is_cached { None } else { Some(self.source_of(model)?) };
+        if known == Some(RunSource::Folder) {
+            let is_file = found.map_err(|error| failed(error.into()))?.is_file();
+            return Ok(Located { path, is_file, is_cached: false, rights });
+        }
+
+        self.through_cache(spec, model, |provider| {
+            let node = provider.node;
+            if let Some(lease) = node.store.lease(key) {
+                return Ok(lease.into());
+            }
+
+            let not_gathered = |source| Error::Outputs { uri: model.uri.clone(), source };
+            if let Some(run) = &model.run
+                && known.map_or_else(|| provider.source_of(model), Ok)? == RunSource::Node
+            {
+                let fetch = |folder: &Path| node.runs.copy(run, folder).map(|()| Vec::new());
+                let gathered = provider.gather(model, &run.path, key, fetch);
+                return Ok(gathered.map_err(not_gathered)?.into());
+            }
+            if let ModelLocation::JobFolder { job, path } = &model.location
+                && let Some(source) = node.outputs.iter().find(|it| it.job == *job)
+            {
+                let fetch = |folder: &Path| (node.gather)(source, path, folder);
+                return Ok(provider.gather(model, path, key, fetch).map_err(not_gathered)?.into());
+            }
+
+            found.map_err(|error| failed(error.into()))?;
+            Ok(provider.copy(model, &path, rights, key, &[]).map_err(failed)?.into())
+        })
     }
 
-    /// Brings a path of a job's outputs from all its nodes into the cache.
+    /// Asks the list of a run's outputs, if it has one, whether a model is still at its location.
+    fn source_of(&mut self, model: &ModelSource) -> Result<RunSource, Error> {
+        let Some(run) = &model.run else { return Ok(RunSource::Folder) };
+        let uri = &model.uri;
+        let found = self.node.runs.find(run);
+        let (source, warning) =
+            found.map_err(|source| Error::Outputs { uri: uri.clone(), source })?;
+        self.provided.notices.extend(warning.map(|warning| format!("{uri}: {warning}")));
+        Ok(source)
+    }
+
+    /// Brings a path of a job's outputs into the cache. `fetch` copies it into an empty directory,
+    /// and returns warnings.
     fn gather(
         &mut self,
         model: &ModelSource,
-        source: &OutputsSource,
         path: &str,
         key: Digest,
+        fetch: impl FnOnce(&Path) -> Result<Vec<String>, TaskError>,
     ) -> Result<CacheLock, TaskError> {
         let archive = Path::new(path).file_name().filter(|name| is_archive(Path::new(name)));
         let staged_key = if archive.is_some() { digest(json!([key, "archive"])) } else { key };
@@ -137,7 +163,7 @@ impl Provider<'_> {
         let folder = staging.empty_folder()?;
 
         (self.node.progress)(format!("fetching {}", model.uri));
-        let warnings = (self.node.gather)(source, path, &folder)?;
+        let warnings = fetch(&folder)?;
         if self.node.isolates_users {
             ownership::publish(&folder)?;
         }

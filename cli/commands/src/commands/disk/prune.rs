@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use futures_util::{StreamExt as _, stream};
 use muster_client::{Client, api};
 use muster_model::{Millis, RunNumber};
-use muster_runs::outputs::Custody;
+use muster_runs::outputs::{Custody, Entry};
 use serde::Serialize;
 use serde_json::json;
 
@@ -36,6 +36,19 @@ pub(super) enum Outcome {
     MayBeMounted,
 }
 
+/// What has happened to one run.
+struct Pruned {
+    outcome: Outcome,
+    /// The files whose only copies are deleted with it.
+    only_copies: Vec<String>,
+}
+
+impl Pruned {
+    fn kept(outcome: Outcome) -> Self {
+        Self { outcome, only_copies: Vec::new() }
+    }
+}
+
 pub(super) async fn run(global: &Global, args: &Prune) -> Result<ExitCode, Failure> {
     let client = &connect(global)?;
     let selected = Spinner::show_during("selecting", select(client, global, args)).await?;
@@ -48,21 +61,21 @@ pub(super) async fn run(global: &Global, args: &Prune) -> Result<ExitCode, Failu
     let mounted = &mounted_jobs(client, global, args).await?;
     let pruning = selected.into_iter().map(|(job, is_marked)| async move {
         if is_marked {
-            return Ok((job, Outcome::Marked));
+            return Ok((job, Pruned::kept(Outcome::Marked)));
         }
         // A job may have mounted the run while that still had the plain name.
         let names = [job.name.as_str(), RunNumber::split(&job.name).0];
         if names.iter().any(|name| mounted.contains(&(job.namespace.clone(), (*name).to_owned()))) {
-            return Ok((job, Outcome::MayBeMounted));
+            return Ok((job, Pruned::kept(Outcome::MayBeMounted)));
         }
-        Box::pin(prune(client, args, &job)).await.map(|outcome| (job, outcome))
+        Box::pin(prune(client, args, &job)).await.map(|pruned| (job, pruned))
     });
     let mut pruning = stream::iter(pruning).buffered(MAX_IN_FLIGHT);
 
     let mut items = Vec::new();
     let mut names: BTreeMap<Outcome, Vec<String>> = BTreeMap::new();
     while let Some(pruned) = pruning.next().await {
-        let (job, outcome) = pruned?;
+        let (job, Pruned { outcome, only_copies }) = pruned?;
         if outcome == Outcome::Deleted {
             RunHistory::forget(global, &job)?;
         }
@@ -75,7 +88,12 @@ pub(super) async fn run(global: &Global, args: &Prune) -> Result<ExitCode, Failu
             Outcome::WouldBeDeleted if is_text => line(format!("{object} would be deleted")),
             _ => {}
         }
-        items.push(json!({"kind": kind, "namespace": namespace, "name": name, "outcome": outcome}));
+        let mut item =
+            json!({"kind": kind, "namespace": namespace, "name": name, "outcome": outcome});
+        if !only_copies.is_empty() {
+            item["onlyCopies"] = only_copies.into();
+        }
+        items.push(item);
         names.entry(outcome).or_default().push(name);
     }
 
@@ -163,41 +181,46 @@ async fn earlier_runs(
     Ok(jobs.filter(|(job, _)| runs::is_earlier_run(job)).collect())
 }
 
-/// Names the files of which a run's node has copies. They do not keep the run.
-async fn warn_of_copies(client: &Client, job: &api::Ref, is_dry_run: bool) {
-    let Some(entries) = written::list(client, job).await else { return };
-    let fate = format!("{} deleted with {}", if is_dry_run { "would be" } else { "are" }, job.name);
+/// Names the files of which a run's node has copies, and returns those that have no other. They do
+/// not keep the run.
+async fn warn_of_copies(client: &Client, job: &api::Ref, args: &Prune) -> Vec<String> {
+    let Some(mut entries) = written::list(client, job).await else { return Vec::new() };
+    let verb = if args.dry_run { "would be" } else { "are" };
+    let fate = format!("{verb} deleted with {}", job.name);
     if let Some(paths) = written::only_copies(&entries) {
         print_message(format!("warning: the only copies of {paths} {fate}"));
     }
-    if let Some(paths) = written::names(&entries, |entry| entry.custody == Custody::Kept) {
+    if !args.outputs
+        && let Some(paths) = written::names(&entries, |entry| entry.custody == Custody::Kept)
+    {
         print_message(format!("warning: the copies of {paths} {fate}"));
     }
+    entries.retain(Entry::may_be_only_copy);
+    entries.into_iter().map(|entry| entry.output.path).collect()
 }
 
-async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Outcome, Failure> {
+async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Pruned, Failure> {
     let status = training::status(client, job).await?;
     let mut checkpoints = status.iter().flat_map(|status| &status.checkpoints);
     if checkpoints.any(|checkpoint| !checkpoint.pins.is_empty()) {
-        return Ok(Outcome::HasPin);
+        return Ok(Pruned::kept(Outcome::HasPin));
     }
 
     if args.outputs {
-        outputs::warn_of_deletion(client, job).await;
+        outputs::warn_of_deleted_workspace(client, job).await;
     } else if let Some(outcome) = check_outputs(client, job).await {
-        return Ok(outcome);
-    } else {
-        warn_of_copies(client, job, args.dry_run).await;
+        return Ok(Pruned::kept(outcome));
     }
+    let only_copies = warn_of_copies(client, job, args).await;
     if args.dry_run {
-        return Ok(Outcome::WouldBeDeleted);
+        return Ok(Pruned { outcome: Outcome::WouldBeDeleted, only_copies });
     }
 
     let api::Ref { kind, namespace, name, uid } = job.clone();
     let request = api::DeleteRequest { kind, namespace, name, uid, ..Default::default() };
     match client.delete(request).await {
         Err(error) if !error.is_not_found() => Err(error.into()),
-        _ => Ok(Outcome::Deleted),
+        _ => Ok(Pruned { outcome: Outcome::Deleted, only_copies }),
     }
 }
 

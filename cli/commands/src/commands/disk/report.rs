@@ -68,8 +68,9 @@ pub(super) fn mention_earlier_runs(listing: &api::ListDataReply) {
 
 /// One row for each node and team.
 fn summary(listing: &api::ListDataReply) -> TextTable {
+    let items = Vec::from_iter(listing.items.iter().flat_map(split_off_outputs));
     let mut groups: BTreeMap<(&str, &str), Vec<&api::DataItem>> = BTreeMap::new();
-    for item in &listing.items {
+    for item in &items {
         groups.entry((data::place(item), data::namespace(item))).or_default().push(item);
     }
     let free: BTreeMap<&str, u64> =
@@ -93,6 +94,20 @@ fn summary(listing: &api::ListDataReply) -> TextTable {
         rows.push(row);
     }
     TextTable { header, rows }
+}
+
+/// Returns an item, and apart from it the copies of outputs that a node keeps among its logs.
+fn split_off_outputs(item: &api::DataItem) -> Vec<api::DataItem> {
+    if item.output_bytes == 0 {
+        return vec![item.clone()];
+    }
+    let rest = item.bytes.map(|bytes| bytes.saturating_sub(item.output_bytes));
+    let kind = DataKind::Outputs.to_string();
+    let data = item.data.clone().map(|data| api::DataName { kind, ..data });
+    vec![
+        api::DataItem { bytes: rest, ..item.clone() },
+        api::DataItem { data, bytes: Some(item.output_bytes), ..item.clone() },
+    ]
 }
 
 /// Formats the size of some items. What is missing or not measured does not count as empty.
@@ -141,6 +156,9 @@ fn status(item: &api::DataItem) -> String {
         words.push("jobs use another copy".into());
     } else if item.is_only_copy {
         words.push("only copy".into());
+    }
+    if item.output_bytes > 0 {
+        words.push(format!("{} are copies of outputs", human_size(item.output_bytes)));
     }
     words.join(", ")
 }

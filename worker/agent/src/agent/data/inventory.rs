@@ -74,20 +74,21 @@ impl NodeData {
         }
         for directory in directories {
             let (kind, bytes) = self.sizes.get(&directory);
+            let output_bytes = self.sizes.output_bytes(&directory);
             let Directory { namespace, name, group, .. } = directory;
             let data = Some(wire::DataName { kind: kind.to_string(), namespace, name });
-            inventory.items.push(wire::InventoryItem { data, bytes, group });
+            inventory.items.push(wire::InventoryItem { data, bytes, group, output_bytes });
         }
         for (name, bytes) in self.sizes.caches() {
             let kind = DataKind::Cache.to_string();
             let data = Some(wire::DataName { kind, namespace: String::new(), name: name.into() });
-            inventory.items.push(wire::InventoryItem { data, bytes: Some(bytes), group: 0 });
+            inventory.items.push(sized_item(data, bytes));
         }
         let data_sets = DataSetStore::new(layout.caches.path(CacheKind::DataSets));
         for ((namespace, name), bytes) in data_sets.kept_bytes_by_set() {
             let data =
                 Some(wire::DataName { kind: DataKind::DataSet.to_string(), namespace, name });
-            inventory.items.push(wire::InventoryItem { data, bytes: Some(bytes), group: 0 });
+            inventory.items.push(sized_item(data, bytes));
         }
 
         if let Ok(disk) = FileSystem::of(layout.data()) {
@@ -134,6 +135,10 @@ impl Layout {
         let jobs = replicas.iter().filter_map(|(name, _)| name.rsplitn(3, '-').nth(2));
         Ok(jobs.map(str::to_owned).collect())
     }
+}
+
+fn sized_item(data: Option<wire::DataName>, bytes: u64) -> wire::InventoryItem {
+    wire::InventoryItem { data, bytes: Some(bytes), ..wire::InventoryItem::default() }
 }
 
 /// Returns what identifies the directory of claims. The inode tells it from a copy of it.

@@ -54,6 +54,8 @@ impl Rest {
 #[derive(Debug, Clone, Copy)]
 struct Size {
     bytes: u64,
+    /// The part of `bytes` that the copies of a run's outputs take among its logs.
+    output_bytes: u64,
     kind: DataKind,
     was_active: bool,
 }
@@ -81,6 +83,11 @@ impl Sizes {
             }
             _ => (directory.kind, None),
         }
+    }
+
+    /// Returns what the copies of a run's outputs take in a directory of logs.
+    pub(super) fn output_bytes(&self, directory: &Directory) -> u64 {
+        self.known.lock().directories.get(&directory.path).map_or(0, |size| size.output_bytes)
     }
 
     /// Drops the size of a directory whose contents have been replaced.
@@ -170,7 +177,11 @@ impl Layout {
         let usage = if directory.kind == DataKind::Outputs { share_of } else { muster_disk::usage };
         // Empty files occupy nothing.
         let bytes = usage(&directory.path).max(u64::from(!is_empty(&directory.path)));
-        Size { bytes, kind, was_active: directory.is_active }
+        let copies = directory.path.join(crate::runtime::KEPT_DIR);
+        let has_copies =
+            kind == DataKind::Logs && copies.symlink_metadata().is_ok_and(|it| it.is_dir());
+        let output_bytes = if has_copies { usage(&copies).min(bytes) } else { 0 };
+        Size { bytes, output_bytes, kind, was_active: directory.is_active }
     }
 
     /// Whether the folder of a job may have files that were not sent with it.

@@ -16,6 +16,7 @@ use super::account::ReplicaAccount;
 use super::directory::{self, DataDirectory};
 use super::prepare::Environments;
 use super::shared::Shared;
+use crate::runtime::WorkingFolder;
 use crate::runtime::images::Source;
 
 /// The agent's variables that name its own files. Sharing a cache of models would let one user
@@ -36,6 +37,20 @@ const PERSONAL_VARIABLES: [&str; 9] = [
 pub(super) fn file_rights(data: &DataDirectory, job: &Uid, account: Account) -> Confinement {
     let folders = [data.copies_of(job), data.kept_tmp_of(job), data.logs_of(job)];
     Confinement::new(account, folders.into_iter().filter(|folder| folder.exists()).collect())
+}
+
+/// Returns the folder in which a job runs on this node, with the rights to read its files.
+pub(super) fn working_folder(
+    shared: &Shared,
+    job: &Uid,
+    submitted: &Path,
+) -> io::Result<WorkingFolder> {
+    let data = &shared.data;
+    // A job that ran before the node began to isolate users has no account.
+    let account = recorded_account(data, job).unwrap_or_else(Account::anonymous);
+    let is_confined = shared.config.isolates_users && account.uid != 0;
+    let rights = is_confined.then(|| file_rights(data, job, account));
+    Ok(WorkingFolder { rights, ..super::folder::working_folder(data, job, submitted)? })
 }
 
 /// Records the account of a job, for as long as it has logs. `None` stands for root.

@@ -9,6 +9,7 @@ pub(super) mod claims;
 mod copy;
 mod files;
 pub(super) mod mounted;
+pub(super) mod mounted_runs;
 pub(super) mod moved;
 pub(super) mod new_folder;
 mod peers;

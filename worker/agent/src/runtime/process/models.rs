@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use muster_model::{LaunchSpec, OutputsSource, Uid};
-use muster_models::{CacheLock, InPlaceModel, Node, Store, TaskError};
+use muster_model::{LaunchSpec, OutputsSource, RunList, Uid};
+use muster_models::{CacheLock, InPlaceModel, Node, Store};
 use muster_shim::Failure;
-use tokio::runtime::Handle;
 
 use super::account::ReplicaAccount;
 use super::merge::mounted;
+use super::merge::mounted_runs::MountedRuns;
 use super::shared::{Key, Shared};
 use super::{directory, isolation};
 use crate::runtime::contract::EventKind;
@@ -19,7 +18,6 @@ use crate::runtime::images::ImageLock;
 
 /// The directory of the cache, in the data directory.
 pub(crate) const MODELS_DIR: &str = "models";
-const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Replaces the pod's model volumes with paths of this node, and lets its account reach them. The
 /// leases must be kept until the replica's directory exists. The models that the replica reads in
@@ -35,9 +33,10 @@ pub(super) async fn provide(
         return Ok((spec, Vec::new()));
     }
 
-    let sources = OutputsSource::take_from(&mut spec.role.pod.annotations).map_err(|error| {
-        Failure::permanent(format!("the sources of the job's mounts are invalid: {error}"))
-    })?;
+    let invalid =
+        |error| Failure::permanent(format!("the sources of the job's mounts are invalid: {error}"));
+    let sources = OutputsSource::take_from(&mut spec.role.pod.annotations).map_err(invalid)?;
+    let lists = RunList::take_from(&mut spec.role.pod.annotations).map_err(invalid)?;
 
     // The download continues as long as any replica of the revision waits for it.
     let revisions: String = spec.role.pod.models().map(|model| model.revision.as_str()).collect();
@@ -65,25 +64,16 @@ pub(super) async fn provide(
         let _guard = guard;
         let data = &shared.data;
 
+        let is_cancelled = &|| cancel.is_cancelled();
         let gather = |source: &OutputsSource, path: &str, folder: &Path| {
-            let gathering = Box::pin(mounted::gather(&shared, source, path, folder));
-            let cancelled = async {
-                while !cancel.is_cancelled() {
-                    tokio::time::sleep(CANCEL_CHECK_INTERVAL).await;
-                }
-            };
-            Handle::current().block_on(async {
-                tokio::select! {
-                    result = gathering => result.map_err(TaskError::from),
-                    () = cancelled => Err(TaskError::Cancelled),
-                }
-            })
+            mounted::block_on(mounted::gather(&shared, source, path, folder), is_cancelled)
         };
         let mut variables = shared.config.model_variables.clone();
         variables.extend(crate::bucket_identity::variable(data.path(), &spec));
         let node = Node {
             outputs: &sources,
             gather: &gather,
+            runs: &MountedRuns { shared: &shared, lists: &lists, is_cancelled },
             store: &Store::new(data.path().join(MODELS_DIR)),
             replica: &data.replica(&directory::name(&spec)),
             claims: &shared.config.claims,
@@ -99,7 +89,7 @@ pub(super) async fn provide(
                 unpacked.map_err(|error| error.reason)
             },
             fetch_data_set: &|id, node| shared.images.data_set(id, node),
-            is_cancelled: &|| cancel.is_cancelled(),
+            is_cancelled,
             progress: &|text| shared.report_progress(key, text),
         };
 

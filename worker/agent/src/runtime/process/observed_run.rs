@@ -7,6 +7,7 @@ mod code;
 mod copies;
 mod inputs;
 mod ledger;
+mod list;
 mod locating;
 mod originals;
 mod outputs;
@@ -33,9 +34,10 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use self::code::Sources;
+pub(crate) use self::copies::KEPT_DIR;
 use self::copies::{Copies, Copying, Failed};
 use self::ledger::Ledger;
-pub(super) use self::locating::{find_files, list_outputs};
+pub(super) use self::locating::{Verdict, find_files, find_mounted, list_outputs};
 use self::outputs::{names_of, not_kept_warning};
 use self::places::{Places, are_nested, overlap};
 use super::shared::{Key, Shared};
@@ -428,6 +430,11 @@ impl Run {
             self.has_forgotten_rivals.store(true, Ordering::Relaxed);
         }
         rivals.push(Arc::clone(rival));
+    }
+
+    /// Whether another run may have been in the same places during this one.
+    fn has_rivals(&self) -> bool {
+        !self.rivals.lock().is_empty() || self.has_forgotten_rivals.load(Ordering::Relaxed)
     }
 
     /// Returns what other runs need to know of this one. Blocks.

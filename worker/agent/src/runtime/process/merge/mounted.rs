@@ -19,6 +19,7 @@ use muster_outputs::versions::Kind;
 use muster_proto::v1 as wire;
 use parking_lot::Mutex;
 use prost::Message as _;
+use tokio::runtime::Handle;
 use tonic::Status;
 
 use super::copy::FolderCopy;
@@ -28,6 +29,7 @@ use crate::runtime::process::shared::Shared;
 /// How long a node may take to accept a question. The reader limits the time for its answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why the outputs of a job were not gathered.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +53,25 @@ impl From<Error> for TaskError {
             _ => Self::Failed(error.to_string()),
         }
     }
+}
+
+/// Waits for a transfer, unless no replica needs it any more. Blocks.
+pub(in crate::runtime::process) fn block_on<T>(
+    transfer: impl Future<Output = Result<T, Error>>,
+    is_cancelled: &dyn Fn() -> bool,
+) -> Result<T, TaskError> {
+    let transfer = Box::pin(transfer);
+    let cancelled = async {
+        while !is_cancelled() {
+            tokio::time::sleep(CANCEL_CHECK_INTERVAL).await;
+        }
+    };
+    Handle::current().block_on(async {
+        tokio::select! {
+            result = transfer => result.map_err(TaskError::from),
+            () = cancelled => Err(TaskError::Cancelled),
+        }
+    })
 }
 
 /// Copies `path`, which is relative to the parent of a job's copies, into the empty directory
@@ -127,12 +148,7 @@ pub(super) async fn download(
 }
 
 fn node(shared: &Arc<Shared>, source: &OutputsSource, name: &str, peer: &OutputsPeer) -> Node {
-    let agent: Option<Arc<dyn Source>> = if peer.node == shared.config.node.name {
-        Some(Arc::new(CopySource(Arc::clone(shared))))
-    } else {
-        peer.address.as_deref().and_then(|address| shared.images.peer(address))
-    };
-    let copy = agent
+    let copy = agent_of(shared, &peer.node, peer.address.as_deref())
         .map(|agent| RemoteCopy::of_job(peer.node.clone(), agent, source.job.clone(), name.into()));
 
     let record = wire::OutputsNode {
@@ -144,6 +160,19 @@ fn node(shared: &Arc<Shared>, source: &OutputsSource, name: &str, peer: &Outputs
     Node { record, holder: Arc::new(Peer { copy, claim: None }) }
 }
 
+/// Returns the agent of a node, which may be this one. `None` if it cannot be asked.
+pub(super) fn agent_of(
+    shared: &Arc<Shared>,
+    node: &str,
+    address: Option<&str>,
+) -> Option<Arc<dyn Source>> {
+    if node == shared.config.node.name {
+        Some(Arc::new(CopySource(Arc::clone(shared))))
+    } else {
+        shared.images.peer(address?)
+    }
+}
+
 /// A node with the outputs of a job, or with a claim.
 pub(super) struct Peer {
     /// `None` if the node cannot be asked.
@@ -153,7 +182,6 @@ pub(super) struct Peer {
 
 impl Holder for Peer {
     fn ask(&self, question: wire::OutputsQuestion) -> Answer {
-        let copy = self.copy.clone();
         let question = match self.claim.clone() {
             None => Question::Outputs(question.encode_to_vec()),
             claim => {
@@ -161,25 +189,36 @@ impl Holder for Peer {
                 Question::Claim(call.encode_to_vec())
             }
         };
-        let opening = async move {
-            let copy = copy.ok_or_else(|| {
-                io::Error::other("its agent is unreachable, serves no files, or is older than 0.5")
-            })?;
-            let chunks = copy.get(question, CONNECT_TIMEOUT);
-            let chunks = chunks.await.map_err(io::Error::other)?;
-            let failed = |status: Status| io::Error::other(status.message().to_owned());
-            Ok::<_, io::Error>(chunks.map_ok(|chunk| chunk.data).map_err(failed))
-        };
-        stream::once(opening).try_flatten().boxed()
+        ask(self.copy.clone(), question)
     }
+}
+
+/// Asks a node a question about outputs.
+pub(super) fn ask(copy: Option<RemoteCopy>, question: Question) -> Answer {
+    let opening = async move {
+        let copy = copy.ok_or_else(|| {
+            io::Error::other("its agent is unreachable, serves no files, or is older than 0.5")
+        })?;
+        let chunks = copy.get(question, CONNECT_TIMEOUT);
+        let chunks = chunks.await.map_err(io::Error::other)?;
+        let failed = |status: Status| io::Error::other(status.message().to_owned());
+        Ok::<_, io::Error>(chunks.map_ok(|chunk| chunk.data).map_err(failed))
+    };
+    stream::once(opening).try_flatten().boxed()
 }
 
 /// Answers the encoded question of a node that gathers the outputs in a copy.
 pub(super) fn answer(copy: Arc<FolderCopy>, question: Vec<u8>) -> Chunks {
+    stream_answer(move |mut output| write_answer(&copy, &question, &mut output))
+}
+
+/// Sends what a blocking function writes to another node.
+pub(super) fn stream_answer(
+    write: impl FnOnce(&mut (dyn Write + Send)) -> io::Result<()> + Send + 'static,
+) -> Chunks {
     let message = |data: Vec<u8>| Ok(BlobChunk { data: data.into(), ..BlobChunk::default() });
     Box::pin(write_stream(message, move |mut output| {
-        let written = write_answer(&copy, &question, &mut output);
-        written.map_err(|error| Status::failed_precondition(error.to_string()))
+        write(&mut output).map_err(|error| Status::failed_precondition(error.to_string()))
     }))
 }
 

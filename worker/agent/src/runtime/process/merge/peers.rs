@@ -26,7 +26,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
 use super::copy::{FolderCopy, Inventory};
-use super::{Error, checkpoints, claims, files, mounted};
+use super::{Error, checkpoints, claims, files, mounted, mounted_runs};
 use crate::runtime::process::directory::is_safe_component;
 use crate::runtime::process::shared::Shared;
 
@@ -66,6 +66,10 @@ pub(super) enum Question {
     Outputs(Vec<u8>),
     /// An encoded `FilesCall` of a job that reads a claim of this node.
     Claim(Vec<u8>),
+    /// Where the files are that a run has written at a path in the user's folders.
+    RunSource(Box<mounted_runs::Query>),
+    /// An encoded `OutputsQuestion` about those files.
+    RunOutputs(Box<mounted_runs::Query>, Vec<u8>),
 }
 
 /// This node's copies, as a source for other agents.
@@ -79,9 +83,14 @@ impl Source for CopySource {
             return Err(Status::invalid_argument("this version does not know that request"));
         };
         let refusal = |error: io::Error| Status::failed_precondition(error.to_string());
-        if let Question::Claim(call) = question {
-            return Ok(claims::answer_agent(Arc::clone(&self.0), call));
-        }
+        let question = match question {
+            Question::Claim(call) => return Ok(claims::answer_agent(Arc::clone(&self.0), call)),
+            Question::RunSource(query) => return Ok(query.send_source(Arc::clone(&self.0), job)),
+            Question::RunOutputs(query, question) => {
+                return Ok(query.send_outputs(Arc::clone(&self.0), job, question));
+            }
+            about_copy => about_copy,
+        };
         let copy = match claim {
             None => FolderCopy::open(&self.0, job, name),
             Some(claim) => {
@@ -245,7 +254,7 @@ impl RemoteCopy {
         Ok(())
     }
 
-    async fn ask<T: DeserializeOwned>(
+    pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         question: Question,
         limit: Duration,

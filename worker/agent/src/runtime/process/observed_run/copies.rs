@@ -2,9 +2,10 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +29,7 @@ use crate::runtime::process::directory::{DataDirectory, create_private};
 use crate::runtime::process::sweep::remove_directory;
 
 /// In the directory of the job's logs, with which the copies are moved and deleted.
-pub(super) const KEPT_DIR: &str = "kept";
+pub(crate) const KEPT_DIR: &str = "kept";
 const MAX_BYTES_OF_RUN: u64 = 4_000_000_000;
 /// The copies of all runs take at most one in this many of the bytes that are free without them.
 const SHARE_OF_DISK: u64 = 4;
@@ -286,7 +287,11 @@ impl Copies {
             fs::metadata(&staging)?;
             let place = Output::place_of(output.path.as_ref());
             match self.stage(output, &staging.join(&place), &kept.join(&place)) {
-                Ok(()) => paths.extend(place.ancestors().map(|path| staging.join(path))),
+                // A link cannot be opened, and is durable with its directory.
+                Ok(()) => {
+                    let entries = place.ancestors().skip(usize::from(output.link.is_some()));
+                    paths.extend(entries.map(|path| staging.join(path)));
+                }
                 failed => result = result.and(failed),
             }
         }
@@ -321,6 +326,9 @@ impl Copies {
         if target.symlink_metadata().is_ok() {
             fs::remove_file(target)?;
         }
+        if let Some(text) = link_text(output) {
+            return symlink(text, target);
+        }
         if is_whole(earlier) && fs::hard_link(earlier, target).is_ok() {
             return Ok(());
         }
@@ -331,7 +339,20 @@ impl Copies {
 /// Whether the directory of a run's copies has an output.
 pub(super) fn has_copy(kept: &Path, output: &Output) -> bool {
     let copy = kept.join(Output::place_of(output.path.as_ref()));
-    output.files.is_none() && is_version(&copy, output.size, output.modified_ns)
+    match link_text(output) {
+        Some(text) => fs::read_link(copy).is_ok_and(|found| found == text),
+        None => output.files.is_none() && is_version(&copy, output.size, output.modified_ns),
+    }
+}
+
+/// Returns what the copy of a link contains: the relative path to the copy of its target.
+fn link_text(output: &Output) -> Option<PathBuf> {
+    let target = Output::place_of(output.link.as_ref()?.as_ref());
+    let place = Output::place_of(output.path.as_ref());
+    let directory = place.parent()?;
+    let shared = directory.iter().zip(&target).take_while(|(a, b)| a == b).count();
+    let up = directory.iter().skip(shared).map(|_| OsStr::new(".."));
+    Some(up.chain(target.iter().skip(shared)).collect())
 }
 
 /// Copies one version of a file, or nothing. The kernel shares the blocks instead where the file

@@ -161,7 +161,8 @@ impl Ledger {
         if !outputs.is_empty() {
             ledger.not_kept = Some((run.job.clone(), run.name.clone(), not_kept));
         }
-        for output in outputs.iter().filter(|it| it.writer.is_own() && it.files.is_none()) {
+        let is_file = |it: &&Output| it.files.is_none() && it.link.is_none();
+        for output in outputs.iter().filter(is_file).filter(|it| it.writer.is_own()) {
             let Output { size, modified_ns, writer, .. } = *output;
             let entry = Entry {
                 job: run.job.clone(),

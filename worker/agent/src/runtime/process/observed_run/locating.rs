@@ -1,24 +1,56 @@
 //! Finds the files that a run has written in the user's folders, for every reader after its end.
 
+use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
 use muster_folders::is_project;
 use muster_folders::outputs::{RunFiles, modification_time};
 use muster_model::observation::{MAX_LISTED, OUTSIDE_FOLDER, OtherRuns, Output, Writer};
+use muster_models::RunSource;
 use muster_outputs::in_place::{
-    Custody, Doubt, Entry, FILE_CLOCK_LAG_NS, Finding, Source, summarize_entries,
+    Custody, Doubt, Entry, FILE_CLOCK_LAG_NS, Finding, Refusal, Source, summarize_entries,
 };
 use muster_privileges::access_files;
 use muster_proto::v1 as wire;
+use serde::{Deserialize, Serialize};
 
 use super::Shared;
-use super::copies::{KEPT_DIR, has_copy};
 use super::ledger::{Ledger, OtherRun};
-use super::outputs::{Record, is_version, names_of};
-use super::places::{Places, resolve};
+use super::list::List;
+use super::outputs::names_of;
+use super::places::resolve;
 use super::searching::{MAX_SEARCHED, search};
 use crate::runtime::StoppedRun;
+
+/// What the list of a run's outputs says about a path that a replica mounts.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Verdict {
+    Found {
+        source: RunSource,
+        warning: Option<String>,
+    },
+    Refused {
+        reason: String,
+    },
+    /// The node has no list, or the path is not in the user's folders.
+    Unlisted,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reader {
+    Download,
+    Mount,
+}
+
+/// Why the files of a path are not delivered.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("{} {refusal}", path.display())]
+    Refused { path: PathBuf, refusal: Refusal },
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
 
 /// See [`crate::runtime::Runtime::files_of_run`].
 pub(crate) fn find_files(
@@ -26,24 +58,52 @@ pub(crate) fn find_files(
     run: &StoppedRun<'_>,
     path: Option<&Path>,
 ) -> io::Result<RunFiles> {
+    let files = match path {
+        Some(path) => find_path(shared, run, path, Reader::Download).map_err(io::Error::other)?,
+        None => {
+            shared.observed_runs.copying.wait_for_job(run.job);
+            let list = List::read(shared, run)?;
+            access_files(run.folder.rights.as_ref(), || list.as_ref().map(List::all_files))?
+        }
+    };
+    Ok(files.unwrap_or_default())
+}
+
+/// Decides where a replica gets a path of a run. Blocks.
+pub(crate) fn find_mounted(
+    shared: &Shared,
+    run: &StoppedRun<'_>,
+    path: &Path,
+) -> io::Result<Verdict> {
+    match find_path(shared, run, path, Reader::Mount) {
+        Ok(Some(files)) => Ok(Verdict::Found {
+            source: if files.source.is_some() { RunSource::Node } else { RunSource::Folder },
+            warning: Some(files.header.warning).filter(|warning| !warning.is_empty()),
+        }),
+        Ok(None) => Ok(Verdict::Unlisted),
+        Err(Error::Io(error)) => Err(error),
+        Err(refusal) => Ok(Verdict::Refused { reason: refusal.to_string() }),
+    }
+}
+
+/// Returns `None` if the list does not decide about the path.
+fn find_path(
+    shared: &Shared,
+    run: &StoppedRun<'_>,
+    path: &Path,
+    reader: Reader,
+) -> Result<Option<RunFiles>, Error> {
     shared.observed_runs.copying.wait_for_job(run.job);
-    let is_private = run.folder.sent.is_some();
+    let rights = run.folder.rights.as_ref();
     let Some(list) = List::read(shared, run)? else {
         // A drain may have moved the logs, which have the list, elsewhere than a private workspace.
-        let is_needed = run.is_reported && !is_private && path.is_some();
-        return if is_needed { Err(no_list()) } else { Ok(RunFiles::default()) };
+        let is_needed = run.is_reported && !access_files(rights, || is_private(run, path))?;
+        return if is_needed { Err(no_list().into()) } else { Ok(None) };
     };
-    let rights = run.folder.rights.as_ref();
-    match path {
-        None => access_files(rights, || list.all_files()),
-        Some(path) => match access_files(rights, || list.name_of(path))? {
-            None => Ok(RunFiles::default()),
-            Some(name) => {
-                let ledger = Ledger::read(&shared.data, &list.folder)?;
-                access_files(rights, || list.locate(path, &name, &ledger))?
-            }
-        },
-    }
+    let Some(name) = access_files(rights, || list.name_of(path))? else { return Ok(None) };
+    let ledger = Ledger::read(&shared.data, &list.places.folder)?;
+    let asked = path.strip_prefix(".").ok().filter(|rest| *rest != "").unwrap_or(path);
+    access_files(rights, || list.locate(asked, &name, &ledger, reader))?.map(Some)
 }
 
 /// See [`crate::runtime::Runtime::outputs_of_run`].
@@ -58,66 +118,14 @@ fn no_list() -> io::Error {
     io::Error::other("the node no longer has the list of the run's outputs")
 }
 
-/// The list of a run's outputs. Its methods block, and run with the job's rights.
-struct List<'a> {
-    shared: &'a Shared,
-    run: &'a StoppedRun<'a>,
-    /// Its end is that of the last replica.
-    record: Record,
-    /// The directory from which the run was submitted, without links.
-    folder: PathBuf,
-    kept: PathBuf,
+/// Whether a path leads to a private workspace, or beside it.
+fn is_private(run: &StoppedRun<'_>, path: &Path) -> bool {
+    let workspace = &run.folder.path;
+    let is_inside = |top: &Path| resolve(&workspace.join(path)).starts_with(top);
+    run.folder.sent.is_some() && resolve(workspace).parent().is_some_and(is_inside)
 }
 
-impl<'a> List<'a> {
-    /// Returns `None` unless this node knows when the run has ended.
-    fn read(shared: &'a Shared, run: &'a StoppedRun<'a>) -> io::Result<Option<Self>> {
-        let logs = shared.data.logs_of(run.job);
-        let read = || (Record::read(&logs), resolve(run.submitted));
-        let (record, folder) = access_files(run.folder.rights.as_ref(), read)?;
-        let is_latest = |it: &Record| run.is_reported || Some(it.generation) == run.generation;
-        let Some(mut record) = record?.filter(is_latest) else { return Ok(None) };
-        if !record.has_one_replica {
-            let Some(ended) = run.ended else { return Ok(None) };
-            record.ended_ns = record.ended_ns.max(ended.0.cast_signed().saturating_mul(1_000_000));
-        }
-        if run.has_unseen_rival {
-            for output in &mut record.outputs {
-                output.writer = output.writer.max(Writer::Unknown);
-            }
-        }
-        Ok(Some(Self { shared, run, record, folder, kept: logs.join(KEPT_DIR) }))
-    }
-
-    fn entries(&self, is_copying: bool) -> Vec<Entry> {
-        let entry = |output: &Output| {
-            let is_kept = has_copy(&self.kept, output);
-            let is_in_folder = output.writer != Writer::Contested
-                && match output.files {
-                    Some(_) => self.folder.join(&output.path).exists(),
-                    None => self.is_intact(output),
-                };
-            let custody = match (is_kept, is_in_folder) {
-                (true, true) => Custody::Kept,
-                (true, false) => Custody::OnlyCopy,
-                (false, _) if is_copying && output.is_kept => Custody::Copying,
-                (false, true) => Custody::OnlyFolder,
-                (false, false) => Custody::Lost,
-            };
-            Entry { output: Output { is_kept, ..output.clone() }, custody }
-        };
-        self.record.outputs.iter().map(entry).collect()
-    }
-
-    /// Whether the folder has the run's version of a file.
-    fn is_intact(&self, output: &Output) -> bool {
-        let file = self.folder.join(&output.path);
-        // Another replica may have written it later.
-        let is_rewritten = |time| output.modified_ns < time && time <= self.record.ended_ns;
-        is_version(&file, output.size, output.modified_ns)
-            || fs::symlink_metadata(&file).is_ok_and(|it| is_rewritten(modification_time(&it)))
-    }
-
+impl List<'_> {
     /// Returns every file from where it is intact, and warns of the others.
     fn all_files(&self) -> RunFiles {
         let mut files = RunFiles::default();
@@ -129,11 +137,11 @@ impl<'a> List<'a> {
             if self.has_private_file(&place) {
                 continue;
             }
-            let original = self.folder.join(&output.path);
             // A copy cannot change during the transfer, but may lack what another replica added.
             let is_last = self.record.has_one_replica || custody == Custody::OnlyCopy;
+            let is_copy = custody.has_copy() && (is_last || output.link.is_some());
             let source =
-                if custody.has_copy() && is_last { self.kept.join(&place) } else { original };
+                if is_copy { self.copy(&output.path) } else { self.original(&output.path) };
             if custody == Custody::Lost {
                 lost.push(output);
             } else if output.files.is_some() {
@@ -162,63 +170,71 @@ impl<'a> List<'a> {
         self.run.folder.sent.is_some() && found.is_ok_and(|it| it.starts_with(resolve(workspace)))
     }
 
-    fn has(&self, name: &Path) -> bool {
-        let is_at = |it: &Output| it.overlaps(name) && Path::new(&it.path).starts_with(name);
-        self.record.outputs.iter().any(is_at)
-    }
-
     /// Returns the name in the list for a path that was asked for. Returns `None` if the list does
     /// not decide about it: it is in a private workspace, or is outside and not the run's.
     fn name_of(&self, path: &Path) -> Option<PathBuf> {
         let asked: PathBuf = path.components().filter(|it| *it != Component::CurDir).collect();
-        let asked = Some(Output::name_at(&asked)).filter(|it| self.has(it)).unwrap_or(asked);
-        let workspace = &self.run.folder.path;
-        let copy = self.run.folder.sent.is_some().then_some(workspace.as_path());
-        // A link such as `latest.pt` stands for its target.
-        let live = resolve(&workspace.join(&asked));
-        if copy.is_some_and(|copy| resolve(copy).parent().is_some_and(|it| live.starts_with(it))) {
-            // The user may have deleted a folder that was shared.
-            return (!live.exists() && self.has(&asked)).then_some(asked);
+        let place = Output::name_at(&asked);
+        let asked = if self.has(&place) { place } else { asked };
+        let live = resolve(&self.run.folder.path.join(&asked));
+        // The user may have deleted a folder that was shared.
+        let is_private = is_private(self.run, &asked);
+        if is_private && live.exists() {
+            return None;
         }
-        if self.has(&asked) {
-            return Some(asked);
+        if let Some(target) = self.follow_link(&asked).filter(|it| !has_parent(it)) {
+            return Some(target);
+        }
+        if is_private || self.has(&asked) {
+            return self.has(&asked).then_some(asked);
         }
 
-        let name = match live.strip_prefix(&self.folder) {
+        // Any other link stands for its present target.
+        let name = match live.strip_prefix(&self.places.folder) {
             Ok(inside) => inside.to_owned(),
             Err(_) if self.has(&live) => live,
-            Err(_) => Places::find(&self.folder, copy).name_of(&live),
+            Err(_) => self.places.name_of(&live),
         };
         (is_plain(path) || self.has(&name)).then_some(name)
     }
 
-    fn locate(&self, asked: &Path, name: &Path, ledger: &Ledger) -> io::Result<RunFiles> {
-        let live = self.folder.join(name);
-        let copy = self.kept.join(Output::place_of(name));
+    fn locate(
+        &self,
+        asked: &Path,
+        name: &Path,
+        ledger: &Ledger,
+        reader: Reader,
+    ) -> Result<RunFiles, Error> {
+        let live = self.original(name);
+        let workspace = &self.run.folder.path;
+        let is_reached = is_plain(asked) && resolve(&workspace.join(asked)) == resolve(&live);
         // A directory outside the folder may be a home, of which only the outputs are wanted.
-        let is_place = asked.strip_prefix(".").unwrap_or(asked).starts_with(OUTSIDE_FOLDER);
-        let is_outside = name.is_absolute() && (is_place || !is_plain(asked));
-        let is_only_listed = is_outside && live.is_dir() && (is_place || !is_project(&live));
+        let is_outside = name.is_absolute() && !is_reached;
+        let is_searched = !(is_outside && live.is_dir())
+            || !asked.starts_with(OUTSIDE_FOLDER) && is_project(&live);
         let has_later_files =
-            !is_only_listed && !self.files_since(&live, self.record.ended_ns + 1)?.is_empty();
+            is_searched && !self.files_since(&live, self.record.ended_ns + 1)?.is_empty();
         let written = self.written_at(name, &live)?;
         let is_intact = |output: &Output| match output.files {
             Some(_) => !has_later_files,
-            None => self.is_intact(output),
+            None => self.record.is_unlisted || self.is_intact(output),
         };
         let changed = Vec::from_iter(written.iter().filter(|it| !is_intact(it)));
-        let exists = |output: &&Output| self.folder.join(&output.path).exists();
+        let exists = |output: &&Output| self.original(&output.path).exists();
 
         let is_whole_folder = name.as_os_str().is_empty();
         let mut others = Vec::new();
         if !is_whole_folder {
-            others = ledger.other_runs(self.run.job, &self.folder, name);
+            others = ledger.other_runs(self.run.job, &self.places.folder, name);
         }
-        let is_directory = live.is_dir() || copy.is_dir();
+        let is_directory = live.is_dir() || self.copy(name).is_dir();
         let describe = |OtherRun { entry, paths }: &OtherRun<'_>| {
             let run = entry.describe_run();
             if is_directory { format!("{run} ({})", paths.join(", ")) } else { run }
         };
+        let is_unwritten = written.is_empty() && live.exists();
+        let is_older = is_unwritten && is_searched && self.is_older_than_run(&live)?;
+        let has_rivals = self.record.has_rivals || self.run.has_unseen_rival;
         let finding = Finding {
             written: written.iter().collect(),
             replaced: changed.iter().copied().filter(exists).collect(),
@@ -226,47 +242,85 @@ impl<'a> List<'a> {
             is_directory,
             has_later_files,
             other_runs: others.iter().map(describe).collect(),
+            has_rival_files: has_rivals && is_unwritten && !is_older,
             policy: if is_whole_folder { OtherRuns::Accepted } else { self.run.other_runs },
             is_summarized: self.record.outputs.len() > MAX_LISTED,
         };
 
-        let shown = asked.display();
-        let decided = finding.decide().map_err(|it| io::Error::other(format!("{shown} {it}")));
-        let (source, doubt) = decided?;
+        let decided = match reader {
+            Reader::Download => finding.decide(),
+            Reader::Mount => finding.decide_for_mount(self.run.other_runs),
+        };
+        let (source, doubt) =
+            decided.map_err(|refusal| Error::Refused { path: asked.to_owned(), refusal })?;
+        let mut warnings = Vec::from_iter(doubt.map(|it| format!("{} {it}", asked.display())));
         let mut files = RunFiles::default();
-        files.header.warning = doubt.map(|doubt| format!("{shown} {doubt}")).unwrap_or_default();
         let largest = written.iter().max_by_key(|it| (it.size, it.modified_ns));
         files.header.written_ns = largest.map_or(0, |it| it.modified_ns);
-        if source == Source::Copies || is_outside && written.iter().all(|it| it.is_kept) {
-            if is_outside
-                && !is_only_listed
-                && let Some(names) = names_of(&self.unlisted_files(&live)?)
-            {
-                let separator = if files.header.warning.is_empty() { "" } else { "; " };
-                files.header.warning = format!(
-                    "{}{separator}{shown} is copied without {names}, which changed during the run; \
-                     outside its folder, only what Python opens counts as a run's output",
-                    files.header.warning
-                );
-            }
-            files.source = Some(copy);
-            return Ok(files);
-        }
-        if is_only_listed {
-            return Err(io::Error::other(format!(
-                "not all outputs in {shown} have a copy; name one of its files, or copy all \
-                 outputs with `muster cp job://RUN DIRECTORY`"
-            )));
+        let mut unlisted = Vec::new();
+        if is_outside && is_searched && !written.is_empty() {
+            unlisted = self.unlisted_files(&live)?;
         }
 
-        files.header.has_no_own_files = written.is_empty()
-            && (has_later_files || !others.is_empty() || self.is_older_than_run(&live)?);
-        for OtherRun { entry, paths } in others {
-            let uid = entry.job.to_string();
-            files.header.other_runs.push(wire::OtherRun { uid, name: entry.run_name(), paths });
+        let is_kept = !written.is_empty() && written.iter().all(|it| it.is_kept);
+        if source == Source::Copies || is_outside && is_kept {
+            let copy = self.copy(name);
+            if resolve(&copy) != copy {
+                return Err(io::Error::other("a link has replaced the run's copies").into());
+            }
+            files.source = Some(copy);
+        } else {
+            files.header.has_no_own_files =
+                written.is_empty() && (has_later_files || !others.is_empty() || is_older);
+            for OtherRun { entry, paths } in others {
+                let uid = entry.job.to_string();
+                files.header.other_runs.push(wire::OtherRun { uid, name: entry.run_name(), paths });
+            }
+            if is_outside && live.is_dir() {
+                files.in_place = self.files_outside(asked, &live, &written, &mut unlisted)?;
+            }
+            let is_readable = !files.in_place.is_empty() || live.exists() && self.may_read(&live);
+            files.source = (!is_reached && is_readable).then_some(live);
         }
-        let is_reached = is_plain(asked) && self.run.folder.path.join(asked).exists();
-        files.source = (!is_reached && live.exists()).then_some(live);
+
+        warnings.extend(names_of(&unlisted).map(|names| {
+            format!(
+                "{} is copied without {names}, which changed during the run; outside its folder, \
+                 only what Python opens counts as a run's output",
+                asked.display()
+            )
+        }));
+        files.header.warning = warnings.join("; ");
+        Ok(files)
+    }
+
+    /// Returns the originals of the outputs in a directory outside the folder, by their paths in
+    /// it. If the list only counts some of them, this takes the `unlisted` files too.
+    fn files_outside(
+        &self,
+        asked: &Path,
+        directory: &Path,
+        written: &[Output],
+        unlisted: &mut Vec<Output>,
+    ) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
+        let is_summarized = written.iter().any(|it| it.files.is_some());
+        let counted = if is_summarized { std::mem::take(unlisted) } else { Vec::new() };
+        let mut files = BTreeMap::new();
+        for output in written.iter().filter(|it| it.files.is_none()).chain(&counted) {
+            let path = self.original(&output.path);
+            if let Ok(inside) = path.strip_prefix(directory)
+                && self.may_read(&path)
+            {
+                files.insert(inside.to_owned(), path.clone());
+            }
+        }
+        if files.is_empty() || is_summarized && counted.is_empty() {
+            return Err(io::Error::other(format!(
+                "the outputs in {} are not all listed; name one of its files or directories, or \
+                 copy all outputs with `muster cp job://RUN DIRECTORY`",
+                asked.display()
+            )));
+        }
         Ok(files)
     }
 
@@ -280,7 +334,7 @@ impl<'a> List<'a> {
             return Ok(files);
         }
         let outputs = self.record.outputs.iter().filter(|output| output.overlaps(name));
-        Ok(outputs.map(|it| Output { is_kept: has_copy(&self.kept, it), ..it.clone() }).collect())
+        Ok(outputs.map(|it| Output { is_kept: self.has_copy(it), ..it.clone() }).collect())
     }
 
     /// Returns the files below an absolute path that changed during the run, but are no outputs.
@@ -312,6 +366,7 @@ impl<'a> List<'a> {
             Some(Output {
                 path,
                 files: None,
+                link: None,
                 size: found.len(),
                 modified_ns,
                 writer,
@@ -325,4 +380,8 @@ impl<'a> List<'a> {
 /// Whether a path stays below the directory in which it starts, unless that has links.
 fn is_plain(path: &Path) -> bool {
     path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
+}
+
+fn has_parent(path: &Path) -> bool {
+    path.components().any(|part| part == Component::ParentDir)
 }

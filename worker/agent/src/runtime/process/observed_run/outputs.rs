@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::code::Sources;
 use super::copies;
 use super::ledger::Ledger;
-use super::places::{Places, resolve};
+use super::places::{Places, are_nested, resolve};
 use super::searching::Candidates;
 use super::{Found, Run, Shared};
 use crate::runtime::process::set_aside::some_names;
@@ -38,6 +38,9 @@ pub(super) struct Record {
     /// Whether only the times are known, as with `--no-record`.
     #[serde(default)]
     pub(super) is_unlisted: bool,
+    /// Whether this node had other runs in the same places at the same time.
+    #[serde(default)]
+    pub(super) has_rivals: bool,
 }
 
 impl Record {
@@ -48,8 +51,9 @@ impl Record {
             return Ok(None);
         };
         let is_plain =
-            |it: &Output| !Path::new(&it.path).components().any(|it| it == Component::ParentDir);
-        record.outputs.retain(is_plain);
+            |name: &String| !Path::new(name).components().any(|it| it == Component::ParentDir);
+        let is_listed = !record.is_unlisted;
+        record.outputs.retain(|it| is_listed && is_plain(&it.path) && it.link.iter().all(is_plain));
         Ok(Some(record))
     }
 }
@@ -99,6 +103,7 @@ pub(super) fn list(
         ended_ns,
         has_one_replica: run.has_one_replica,
         is_unlisted: !run.is_observed,
+        has_rivals: earlier.has_rivals || run.has_rivals(),
     };
     run.access(|| record::write(&logs, RECORD_FILE, &record))??;
     Ok(Listed { outputs: record.outputs, notices: listed.notices })
@@ -115,8 +120,11 @@ fn find(
     let folder = &run.places.folder;
     let (places, candidates) = run.access(|| {
         // Otherwise this generation has deleted it.
-        earlier
-            .retain(|it| folder.join(&it.path).exists() || run.missing_at_start.contains(&it.path));
+        let exists = |it: &Output| match &it.link {
+            Some(target) => is_link_to(&folder.join(&it.path), &folder.join(target)),
+            None => folder.join(&it.path).exists(),
+        };
+        earlier.retain(|it| exists(it) || run.missing_at_start.contains(&it.path));
         let places = run.places.updated();
         // The job can write to the record of its earlier generations.
         earlier.retain(|it| {
@@ -141,6 +149,16 @@ fn find(
         })?;
     }
 
+    run.access(|| {
+        for path in &candidates.links {
+            if let Some(link) = link_at(&places, path, &outputs) {
+                // An earlier generation may have had a directory there.
+                outputs.retain(|name, _| !Path::new(name).starts_with(&link.path));
+                outputs.insert(link.path.clone(), link);
+            }
+        }
+    })?;
+
     let outputs = summarize(outputs.into_values().collect(), MAX_RECORDED);
     let mut notices = Vec::new();
     if let Some(names) = names_of(outputs.iter().filter(|it| it.writer == Writer::Contested)) {
@@ -155,6 +173,10 @@ fn find(
              there may have no copy; an empty file CACHEDIR.TAG excludes a folder of data",
             some_names(&candidates.unfinished)
         ));
+    }
+    if !candidates.skipped.is_empty() {
+        let reason = "outside the workspace, caches and possible secrets are no outputs";
+        notices.push(not_kept_warning(&some_names(&candidates.skipped), reason));
     }
     if journal.lacks_outside && outputs.iter().any(|it| it.path.starts_with('/')) {
         notices.push(
@@ -205,8 +227,36 @@ impl Attribution<'_> {
         let is_in_ledger = || self.ledger.current_entry(&places.folder, name.as_ref()).is_some();
         let writer = self.journal.attribute(&file, lifetime, self.rivals, is_in_ledger)?;
         let size = metadata.len();
-        Some(Output { path: name, files: None, size, modified_ns, writer, is_kept: false })
+        Some(Output {
+            path: name,
+            files: None,
+            link: None,
+            size,
+            modified_ns,
+            writer,
+            is_kept: false,
+        })
     }
+}
+
+/// Returns the entry for a new link, if it leads to outputs. Blocks.
+fn link_at(places: &Places, path: &Path, outputs: &BTreeMap<String, Output>) -> Option<Output> {
+    let text = |name: PathBuf| name.into_os_string().into_string().ok();
+    let name = text(places.name_of(path))?;
+    let target = text(places.name_of(&path.canonicalize().ok()?))?;
+    // A link that leads out of the folder is already part of the names of its files.
+    if are_nested(name.as_ref(), target.as_ref()) {
+        return None;
+    }
+    let below = outputs.range(target.clone()..).take_while(|(name, _)| name.starts_with(&target));
+    let below = below.map(|(_, it)| it).filter(|it| Path::new(&it.path).starts_with(&target));
+    let surest = below.min_by_key(|it| it.writer)?.clone();
+    Some(Output { path: name, files: None, link: Some(target), size: 0, is_kept: false, ..surest })
+}
+
+/// Whether a path is a symbolic link that leads to another one. Blocks.
+pub(super) fn is_link_to(link: &Path, target: &Path) -> bool {
+    link.is_symlink() && link.canonicalize().is_ok_and(|found| found == resolve(target))
 }
 
 pub(super) fn not_kept_warning(names: &str, reason: &str) -> String {
@@ -238,9 +288,10 @@ pub(super) fn replaced_warning(shared: &Shared, run: &Run, ledger: &Ledger) -> O
     ))
 }
 
+/// Whether a path is a regular file of a size and a time. Blocks.
 pub(super) fn is_version(path: &Path, size: u64, modified_ns: i64) -> bool {
     fs::symlink_metadata(path)
-        .is_ok_and(|it| it.len() == size && modification_time(&it) == modified_ns)
+        .is_ok_and(|it| it.is_file() && it.len() == size && modification_time(&it) == modified_ns)
 }
 
 /// Names the largest of some outputs for a message. Returns `None` if there are none.

@@ -164,7 +164,7 @@ fn is_output(folder: &Path, path: &Path) -> bool {
     directories.all(|directory| !is_cache(&folder.join(directory)))
 }
 
-fn is_hidden(name: &OsStr) -> bool {
+pub(super) fn is_hidden(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(b".")
 }
 

@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
+use muster_folders::outputs::modification_time;
 use muster_folders::{is_data_directory, is_project};
 use muster_outputs::in_place::Journal;
 
 use super::Shared;
-use super::places::{Places, are_nested, resolve};
+use super::places::{Places, are_nested, is_hidden, resolve};
 use crate::runtime::process::set_aside::written::{DATA_SET_ENTRIES, Found, Search};
 
 /// The limit for the entries of the run's folder. A search delays the end of the run.
@@ -25,6 +26,10 @@ const MAX_DIRECTORIES: usize = 100;
 pub(super) struct Candidates {
     /// Absolute paths without links.
     pub(super) files: BTreeSet<PathBuf>,
+    /// The symbolic links that are new. Their directories are absolute paths without links.
+    pub(super) links: BTreeSet<PathBuf>,
+    /// The names of the modified files outside the folder that may be caches or secrets.
+    pub(super) skipped: Vec<PathBuf>,
     /// The directories that may have more.
     pub(super) unfinished: Vec<PathBuf>,
 }
@@ -42,14 +47,14 @@ impl Candidates {
         let opened = journal.written_paths().filter(|path| path.is_absolute() && is_wanted(path));
         // The observer resolves links, so any other path is forged or has changed since.
         let opened = Vec::from_iter(opened.filter(|path| resolve(path) == *path));
-        let mut found =
-            Self { files: opened.iter().map(PathBuf::from).collect(), unfinished: Vec::new() };
+        let files = opened.iter().map(PathBuf::from).collect();
+        let mut found = Self { files, ..Self::default() };
 
         let limit_of_link =
             MAX_SEARCHED_ELSEWHERE.min(MAX_SEARCHED / places.targets().count().max(1));
         let mut searched = Vec::new();
         let mut partly_searched = Vec::new();
-        for root in places.roots().into_iter().filter(|root| is_wanted(root)) {
+        for root in places.roots().into_iter().filter(|it| !it.starts_with(shared.data.path())) {
             let is_folder = root == places.folder;
             let limit = if is_folder { MAX_SEARCHED } else { limit_of_link };
             if !is_folder && is_data_set(&root, since_ns) {
@@ -98,11 +103,19 @@ impl Candidates {
             }
         }
 
+        found.links.retain(|path| is_wanted(path) && !path.file_name().is_some_and(is_hidden));
+        let unwanted = found.files.extract_if(.., |path| !is_wanted(path));
+        let is_new = |path: &PathBuf| {
+            fs::metadata(path).is_ok_and(|found| modification_time(&found) >= since_ns)
+        };
+        let skipped = unwanted.filter(|path| !path.starts_with(&places.folder)).filter(is_new);
+        let names = skipped.map(|path| places.name_of(&path));
+        found.skipped = names.filter(|name| !name.file_name().is_some_and(is_hidden)).collect();
+
         // A large directory behind a link is a data set, unless the run has written there.
         let is_written = |root: &Path| found.files.iter().any(|path| path.starts_with(root));
         partly_searched.retain(|root| *root == places.folder || is_written(root));
         found.unfinished.splice(..0, partly_searched);
-        found.files.retain(|path| is_wanted(path));
         Ok(found)
     }
 
@@ -120,6 +133,7 @@ impl Candidates {
         }
         let found = search(shared, directory, since_ns, max_entries)?;
         self.files.extend(found.files.iter().map(|file| directory.join(&file.path)));
+        self.links.extend(found.links.iter().map(|link| directory.join(link)));
         Ok(!found.is_partial)
     }
 }

@@ -36,6 +36,8 @@ pub(crate) struct Search<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     pub(crate) files: Vec<WrittenFile>,
+    /// The symbolic links that are new, relative to the folder.
+    pub(crate) links: Vec<PathBuf>,
     /// Whether the search has stopped at its limit.
     pub(crate) is_partial: bool,
 }
@@ -78,6 +80,8 @@ impl Search<'_> {
                     && !is_daemon_data(&entry.path(), false)
                 {
                     found.files.push(WrittenFile { path, size: metadata.len(), modified });
+                } else if metadata.is_symlink() && modified >= self.since {
+                    found.links.push(path);
                 }
             }
         }
