@@ -16,6 +16,7 @@ mod guesses;
 mod help;
 #[cfg(test)]
 mod help_snapshot;
+mod slurm_reader;
 mod slurm_task;
 mod startup;
 #[cfg(test)]
@@ -52,6 +53,7 @@ pub fn main() -> ExitCode {
         },
         Some(installer::COMMAND) => Ok(installer::run()),
         Some(slurm::TASK_COMMAND) => slurm_task::run(&arguments.collect::<Vec<_>>()),
+        Some(slurm::login::reader::COMMAND) => slurm_reader::run(),
         Some("rsh") => muster_commands::commands::rsh(&words()),
         _ => Cli::read().map_or_else(Ok, commands::run),
     };

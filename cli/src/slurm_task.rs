@@ -3,6 +3,7 @@
 //! Each task of the job's step runs an agent, and the first also the coordinator. They end with the
 //! job. The command that starts them reads their standard output, and writes to their input.
 
+mod directory;
 mod first;
 
 use std::ffi::OsString;

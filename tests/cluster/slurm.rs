@@ -1,6 +1,7 @@
 //! `muster run` in the allocations of a real Slurm, as an ordinary user without a package index.
 
 mod attempts;
+mod login;
 mod resources;
 
 #[track_caller]

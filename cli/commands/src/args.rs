@@ -79,7 +79,7 @@ pub struct Output {
 pub(crate) struct NamedObject {
     /// NAME, KIND/NAME or KIND NAME.
     #[arg(value_name = "NAME", required = true, num_args = 1..=2)]
-    job: Vec<String>,
+    pub(crate) job: Vec<String>,
     #[command(flatten)]
     pub output: Output,
 }

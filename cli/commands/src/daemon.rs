@@ -2,6 +2,7 @@
 //! endpoint file.
 
 pub mod drain;
+pub mod handover;
 pub mod host;
 pub mod idle;
 pub(crate) mod systemd;
@@ -36,6 +37,7 @@ const IDLE_TIMEOUT: &str = "15m";
 /// The arguments after `up` of a daemon that a client starts.
 const IMPLICIT_ARGUMENTS: [&str; 6] =
     ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--exit-when-idle", IDLE_TIMEOUT];
+const ENDPOINT_FILE: &str = "endpoint.json";
 /// How long a running daemon may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long another daemon may take to start or to stop.
@@ -84,7 +86,7 @@ pub struct DirectoryLock {
 
 impl Endpoint {
     fn path(data: &Path) -> PathBuf {
-        data.join("endpoint.json")
+        data.join(ENDPOINT_FILE)
     }
 
     /// Returns the endpoint of the daemon that runs on a data directory, if there is one.

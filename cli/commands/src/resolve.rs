@@ -68,7 +68,7 @@ impl Family {
     ];
 
     /// Returns the type by which the API knows the objects.
-    fn resource(self) -> &'static str {
+    pub(crate) fn resource(self) -> &'static str {
         match self {
             Self::Job => "",
             Self::Service => SERVICES,
@@ -333,7 +333,7 @@ impl Lookup<'_> {
 
 /// Whether an error means that the user cannot have meant an object of the requested kind: there is
 /// none, the name is invalid for it, the user may not see it, or the coordinator does not know it.
-fn rules_out(error: &muster_client::Error) -> bool {
+pub(crate) fn rules_out(error: &muster_client::Error) -> bool {
     error.is_not_found()
         || matches!(
             error.code(),

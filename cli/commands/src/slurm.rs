@@ -2,6 +2,7 @@
 
 pub(crate) mod choice;
 pub(crate) mod ledger;
+pub mod login;
 pub mod messages;
 pub(crate) mod session;
 mod start;

@@ -100,6 +100,11 @@ pub fn current_job() -> Option<JobId> {
     std::env::var("SLURM_JOB_ID").ok()?.parse().ok()
 }
 
+/// Whether `MUSTER_SLURM=0` tells Muster to behave as it does without Slurm.
+pub fn is_ignored() -> bool {
+    std::env::var_os("MUSTER_SLURM").is_some_and(|value| value == "0")
+}
+
 impl Allocation {
     /// Returns the allocation of this process. There is none outside of Slurm, or with
     /// `MUSTER_SLURM=0`.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `coordinator/`, `endpoint.json`, ... | what a coordinator has in any data directory |
 //! | `node-N/` | the data directory and the log of each node's agent |
+//! | `summaries.json` | its runs, for commands on other machines |
 //! | `attempt.json` | the [`Attempt`] that has last started the daemons |
 //! | `commands.jsonl` | the script's commands, by which a later attempt finds their runs |
 //! | `step.in`, `step.log` | the input and the messages of `srun` |
@@ -82,6 +83,13 @@ impl JobDirectory {
     /// Returns the data directory of a node's agent.
     pub fn node(&self, index: u32) -> PathBuf {
         self.path.join(Self::node_name(index))
+    }
+
+    /// Returns the data directories of the nodes of all attempts.
+    pub fn existing_nodes(&self) -> io::Result<Vec<PathBuf>> {
+        let entries = muster_disk::entries(&self.path)?.into_iter();
+        let nodes = entries.filter(|it| it.file_name().to_string_lossy().starts_with("node-"));
+        Ok(nodes.map(|node| node.path()).collect())
     }
 
     /// Returns the attempt that has last started the daemons.

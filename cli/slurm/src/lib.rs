@@ -7,10 +7,14 @@ mod allocation;
 mod command;
 mod details;
 mod directory;
+mod queue;
 pub mod step;
+mod summaries;
 pub mod variables;
 
-pub use allocation::{Allocation, InvalidVariable, JobId, JobKey, TaskId, current_job};
+pub use allocation::{Allocation, InvalidVariable, JobId, JobKey, TaskId, current_job, is_ignored};
 pub use command::CommandError;
 pub use details::{GpusPerNode, JobDetails};
 pub use directory::{Attempt, JobDirectory, Stage};
+pub use queue::{JobState, Queue};
+pub use summaries::{JobRun, Summaries};

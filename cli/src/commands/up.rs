@@ -15,7 +15,7 @@ use muster_commands::daemon::{self, Endpoint, Locked, host};
 use muster_commands::exit::Failure;
 use muster_commands::node_paths::environments_root;
 use muster_commands::output::print_message;
-use muster_coordinator::{Coordinator, HTTP_PORT};
+use muster_coordinator::{Coordinator, HTTP_PORT, Started};
 use muster_model::ErrorCode;
 use muster_service::{Readiness, Signals, Supervisor};
 use tracing::warn;
@@ -24,6 +24,9 @@ use crate::startup::coordinator::endpoint;
 use crate::startup::coordinator::{Listeners, config, start_failure};
 use crate::startup::node_options::{Membership, Node, agent_config};
 use crate::startup::supervision::{run_daemon, start_logging, supervise_until};
+
+/// How long a daemon must be without work before it leaves its directory to another machine.
+const HANDOVER_IDLE: Duration = Duration::from_secs(1);
 
 /// `muster up`
 #[derive(Debug, Clone, Args)]
@@ -136,7 +139,7 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
                 return;
             }
             tokio::select! {
-                () = started.idle(args.exit_when_idle) => {
+                () = until_idle(&started, args.exit_when_idle, &data) => {
                     if let Err(error) = daemon::idle::record(&data, &endpoint.arguments) {
                         warn!(%error, "only commands that submit work will start Muster again");
                     }
@@ -146,6 +149,24 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
         };
         supervise_until(supervisor, signals, idle, withdraw).await
     })
+}
+
+/// Waits until the daemon has been idle for `timeout`, or briefly while another machine asks for its
+/// directory. Never returns without a timeout.
+async fn until_idle(started: &Started, timeout: Option<Duration>, data: &std::path::Path) {
+    let handover = async {
+        loop {
+            daemon::handover::requested(data).await;
+            let idle = started.idle(Some(HANDOVER_IDLE));
+            if tokio::time::timeout(3 * HANDOVER_IDLE, idle).await.is_ok() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        () = started.idle(timeout) => {}
+        () = handover, if timeout.is_some() => {}
+    }
 }
 
 fn listeners(args: &Up, data: &std::path::Path) -> Listeners {

@@ -13,12 +13,13 @@ use muster_commands::exit::Failure;
 use muster_commands::slurm::messages::{FromTask, JOIN_TOKEN_FILE};
 use muster_commands::slurm::not_started;
 use muster_commands::slurm::stop::{self, Watchdog};
-use muster_coordinator::Coordinator;
+use muster_coordinator::{Config, Coordinator, SMALL_SEGMENT_BYTES};
 use muster_model::AllocationEnd;
 use muster_service::{Readiness, Signals, Supervisor};
 use muster_slurm::{Allocation, Attempt, Stage, step};
 use tracing::info;
 
+use super::directory::{finish, keep_summaries};
 use super::{Task, report};
 use crate::startup::coordinator::{config, endpoint, start_failure};
 use crate::startup::node_options::Membership;
@@ -40,7 +41,9 @@ pub(super) async fn run(task: &Task, mut signals: Signals) -> Result<ExitCode, F
     let address = own_address(attempt.nodes)?;
     let options = task.options(address)?;
     let supervisor = Supervisor::new();
-    let coordinator = Coordinator::bind(config(data.clone(), &options.listeners)).await;
+    let config = config(data.clone(), &options.listeners);
+    let coordinator =
+        Coordinator::bind(Config { segment_bytes: SMALL_SEGMENT_BYTES, ..config }).await;
     let coordinator = coordinator.map_err(|error| start_failure(&error))?;
     let endpoint = endpoint(&coordinator.addresses()?, None);
     let started = coordinator.start(supervisor.tasks(), &Readiness::default()).await;
@@ -83,7 +86,15 @@ pub(super) async fn run(task: &Task, mut signals: Signals) -> Result<ExitCode, F
         Endpoint::withdraw(data);
         Ok(())
     };
-    supervise_work(supervisor, work).await
+    let recorded_work = async {
+        tokio::select! {
+            result = work => result,
+            never = keep_summaries(directory, started.overview()) => match never {},
+        }
+    };
+    let result = supervise_work(supervisor, recorded_work).await;
+    finish(directory, &started.overview());
+    result
 }
 
 async fn join_token(client: &Client, uses: u32) -> Result<String, Failure> {

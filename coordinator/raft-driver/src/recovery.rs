@@ -65,10 +65,12 @@ pub(crate) fn open(
     dir: &Path,
     origin: &Origin,
     keys: &KeyDirectory,
+    segment_bytes: Option<u64>,
 ) -> Result<Recovery, DiskError> {
     let Identity { uuid, member } = load_or_create_identity(dir, origin)?;
     let cluster = ClusterId(uuid.into_bytes());
-    let (mut log, recovered) = LogStore::open(&dir.join("log"), &Options::new(cluster))?;
+    let (mut log, recovered) =
+        LogStore::open(&dir.join("log"), &log_options(cluster, segment_bytes))?;
     let recovered = match recovered {
         Some(recovered) => recovered,
         None => bootstrap(&mut log, member, keys)?,
@@ -121,6 +123,11 @@ pub(crate) fn open(
     };
 
     Ok(Recovery { disk, boot, state, cluster: uuid.to_string(), member, applied })
+}
+
+pub(crate) fn log_options(cluster: ClusterId, segment_bytes: Option<u64>) -> Options {
+    let defaults = Options::new(cluster);
+    Options { segment_bytes: segment_bytes.unwrap_or(defaults.segment_bytes), ..defaults }
 }
 
 /// The cluster and member that a data directory belongs to.

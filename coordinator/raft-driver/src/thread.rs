@@ -69,6 +69,8 @@ pub struct DriverConfig {
     pub known: AddressBook,
     /// The directory of the keys that encrypt Secrets.
     pub keys: KeyDirectory,
+    /// The size of the log's new segments, or `None` for the default.
+    pub segment_bytes: Option<u64>,
 }
 
 /// The Raft thread's connections to the rest of the coordinator.
@@ -123,7 +125,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     // These are stored before the identity, after which the member does not join again.
     let join_addresses = join_addresses::store_or_load(&config.data, &config.known)?;
     let Recovery { disk, boot, state, cluster, member, applied } =
-        recovery::open(&config.data, &config.origin, &config.keys)?;
+        recovery::open(&config.data, &config.origin, &config.keys, config.segment_bytes)?;
     let Parts { subscriber, metrics, outbox, stop, ready, on_idle } = parts;
     let mut consensus = Config::new(MemberId(member));
     consensus.seed = seed(&cluster);

@@ -103,7 +103,7 @@ mod tests {
             metrics: loss.map(|loss| ("loss".into(), LastValue(loss))).into_iter().collect(),
             ..RunSummary::default()
         };
-        Run { record, job: None, log: None }
+        Run { record, job: None, log: None, label: None }
     }
 
     fn names(runs: &[Run]) -> Vec<&str> {

@@ -1,5 +1,6 @@
 //! Compares jobs or pipeline runs, for the page, `muster diff` and `muster pipeline compare`.
 
+mod across;
 mod code;
 mod job;
 mod pipeline;
@@ -18,6 +19,7 @@ use muster_model::run_record::{Code, LeftOut};
 use muster_state::State;
 use serde::{Deserialize, Serialize};
 
+pub use self::across::{ForeignRun, compare_across};
 pub use self::code::{CodeChanges, FileChange};
 use crate::settings::{self, Given, Source, parsed_option, setting_text};
 use crate::text::truncate_text;

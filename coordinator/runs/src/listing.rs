@@ -18,12 +18,14 @@ pub struct Run {
     pub job: Option<api::Ref>,
     /// This machine's copy of its output.
     pub log: Option<PathBuf>,
+    /// Its name if another coordinator has it, such as `train@s4711`.
+    pub label: Option<String>,
 }
 
 impl Run {
     /// Returns the name that stays with it, such as `train@2`, if the cluster keeps it.
     pub fn id(&self) -> Option<String> {
-        self.job.as_ref().and(self.record.id())
+        self.label.clone().or_else(|| self.job.as_ref().and(self.record.id()))
     }
 
     /// Returns its job, unless a later run has taken its name.
@@ -86,10 +88,10 @@ pub fn merge(
             uid: record.uid.clone(),
         };
         let log = stored.remove(&key(&record)).and_then(|stored| stored.log);
-        runs.push(Run { record, job: Some(job), log });
+        runs.push(Run { record, job: Some(job), log, label: None });
     }
     for StoredRun { run, log } in stored.into_values() {
-        runs.push(Run { record: run, job: None, log });
+        runs.push(Run { record: run, job: None, log, label: None });
     }
     runs.sort_by_key(|run| Reverse(run.record.created_ms));
     runs
@@ -146,7 +148,7 @@ mod tests {
     fn run(name: &str, directory: &str) -> Run {
         let record =
             RunSummary { name: name.into(), directory: directory.into(), ..RunSummary::default() };
-        Run { record, job: None, log: None }
+        Run { record, job: None, log: None, label: None }
     }
 
     #[test]

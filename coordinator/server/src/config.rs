@@ -15,6 +15,9 @@ pub const GRPC_PORT: u16 = 7450;
 /// The default port of the HTTP API.
 pub const HTTP_PORT: u16 = 7451;
 
+/// The size of log segments for a coordinator that must take little space.
+pub const SMALL_SEGMENT_BYTES: Option<u64> = Some(256 << 10);
+
 /// An invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Error {
@@ -118,6 +121,11 @@ pub struct Config {
     /// Called on the Raft thread before it waits. That thread allocates the state, and an allocator
     /// may return memory to the system only from the thread that allocated it.
     pub on_idle: fn(),
+    /// The size of the log's new segments, or `None` for the default. Two are kept in reserve.
+    pub segment_bytes: Option<u64>,
+    /// Whether it only answers requests. It then runs no controllers, and neither moves, copies nor
+    /// deletes data.
+    pub is_passive: bool,
 }
 
 /// The addresses of a member at which the HTTP APIs may be served.
@@ -180,6 +188,8 @@ impl Config {
             backups: None,
             key_directory: None,
             on_idle: || (),
+            segment_bytes: None,
+            is_passive: false,
         }
     }
 

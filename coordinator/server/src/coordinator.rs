@@ -121,6 +121,11 @@ impl Started {
         self.trust.clone().map(Certifier)
     }
 
+    /// Returns a view of what the coordinator runs.
+    pub fn overview(&self) -> crate::Overview {
+        crate::Overview(self.driver.states())
+    }
+
     /// Subscribes to this member's role.
     pub fn roles(&self) -> tokio::sync::watch::Receiver<crate::RoleView> {
         self.driver.roles()
@@ -145,10 +150,12 @@ impl Started {
 
     /// Waits until the coordinator has been idle for `timeout`: no requests, no watchers and no
     /// unfinished jobs. Never returns if `timeout` is `None`.
-    pub async fn idle(self, timeout: Option<Duration>) {
+    pub async fn idle(&self, timeout: Option<Duration>) {
         match timeout {
             Some(timeout) => {
-                idle::wait_until_idle(timeout, self.driver, self.hub, self.activity).await;
+                let hub = Arc::clone(&self.hub);
+                idle::wait_until_idle(timeout, self.driver.clone(), hub, self.activity.clone())
+                    .await;
             }
             None => std::future::pending().await,
         }

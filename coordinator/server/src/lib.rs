@@ -15,6 +15,7 @@ mod data;
 mod data_sets;
 mod discovery;
 mod encryption;
+mod files_at_rest;
 mod findings;
 mod folders;
 mod gateway;
@@ -28,6 +29,7 @@ mod models;
 mod node_faults;
 mod notebook_activity;
 mod notebooks;
+mod overview;
 mod peers;
 mod retention;
 mod routes;
@@ -44,12 +46,16 @@ pub use backup::{
     restore,
 };
 pub use caches::disk_usage;
-pub use config::{Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinCredential};
+pub use config::{
+    Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinCredential, SMALL_SEGMENT_BYTES,
+};
 pub use coordinator::{Addresses, Certifier, Coordinator, Error, Started, is_member};
+pub use files_at_rest::{Error as FilesError, compare_across, copy_for_reading, shrink};
 pub use folders::FolderUsers;
 pub use gateway::GatewayConfig;
 pub use muster_coordinator_core::RoleView;
 pub use muster_gateway::{AllowedHost, NotebookDomain};
 pub use muster_oidc::Config as OidcConfig;
+pub use overview::Overview;
 pub use peers::MEMBERSHIP_TASK;
 pub use trust::Error as TrustError;

@@ -20,7 +20,7 @@ use crate::target::Target;
 pub(crate) struct Cancel {
     /// NAME or KIND/NAME. To stop a whole job, use `muster stop`.
     #[arg(value_name = "JOB")]
-    job: String,
+    pub(super) job: String,
     /// The indexes as for --array, such as 7 or 1,3,10-20.
     #[arg(value_name = "INDEXES", value_parser = indexes)]
     indexes: String,

@@ -66,7 +66,7 @@ pub(crate) struct Copy {
 
 /// The files and links of a copy, and their size.
 #[derive(Debug, Default)]
-struct Copied {
+pub(super) struct Copied {
     files: usize,
     bytes: u64,
 }
@@ -181,7 +181,7 @@ async fn copy_several(global: &Global, sources: &[PathBuf], to: &Path) -> Result
 }
 
 /// Returns what was copied, and where to.
-async fn copy_one(
+pub(super) async fn copy_one(
     global: &Global,
     argument: &OsStr,
     target: &Path,

@@ -30,7 +30,7 @@ const SKETCH_COLUMNS: usize = 24;
 #[derive(Debug, Args)]
 pub(crate) struct CurvesArgs {
     /// NAME or KIND/NAME.
-    job: String,
+    pub(super) job: String,
     /// The curves to show. The default is all.
     #[arg(value_name = "CURVE")]
     names: Vec<String>,

@@ -56,7 +56,7 @@ pub(crate) struct AddData {
     name: String,
     /// A directory or file, s3://BUCKET/PREFIX, JOB:PATH for what a job has written there, or
     /// job://JOB for all its outputs.
-    source: String,
+    pub(super) source: String,
     /// Point this alias to the new version. Can be repeated.
     #[arg(long = "alias", value_name = "ALIAS")]
     aliases: Vec<String>,

@@ -32,7 +32,7 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
     }
     let grace_seconds = args.grace_period.map(|grace| grace.as_secs()).or(args.force.then_some(0));
     let options = DeleteOptions { orphan: args.cascade == Cascade::Orphan, grace_seconds };
-    if args.all || args.selector.is_some() || args.older_than.is_some() || args.phase.is_some() {
+    if args.is_bulk() {
         return bulk::run(global, args, options).await;
     }
 

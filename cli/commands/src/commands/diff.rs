@@ -27,12 +27,12 @@ const MAX_CELL_CHARS: usize = 48;
 pub(crate) struct Diff {
     /// A job, an earlier run such as train@1, or a pipeline run.
     #[arg(value_name = "RUN")]
-    first: String,
+    pub(super) first: String,
     /// The run to compare it with. By default, its code is compared with the working folder.
     #[arg(value_name = "OTHER")]
-    second: Option<String>,
+    pub(super) second: Option<String>,
     #[command(flatten)]
-    output: Output,
+    pub(super) output: Output,
 }
 
 pub(super) async fn run(global: &Global, args: &Diff) -> Result<ExitCode, Failure> {
@@ -49,19 +49,21 @@ pub(super) async fn run(global: &Global, args: &Diff) -> Result<ExitCode, Failur
         }
     };
 
+    print(&comparison, args.output.output)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn print(comparison: &Comparison, format: Format) -> Result<(), Failure> {
     let files = comparison.code.iter().flat_map(|changes| &changes.files);
-    match args.output.output {
-        format @ (Format::Json | Format::Yaml) => {
-            print_value(&json!(comparison), format)?;
-            return Ok(ExitCode::SUCCESS);
-        }
+    match format {
+        Format::Json | Format::Yaml => return print_value(&json!(comparison), format),
         Format::Name => {
             for file in files {
                 line(printable(&file.path));
             }
         }
-        format => {
-            print_values(&comparison, format == Format::Wide);
+        Format::Table | Format::Wide => {
+            print_values(comparison, format == Format::Wide);
             for file in files {
                 print_file(file);
             }
@@ -77,7 +79,7 @@ pub(super) async fn run(global: &Global, args: &Diff) -> Result<ExitCode, Failur
     for note in &comparison.notes {
         print_message(printable(note));
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 async fn compare(
@@ -118,7 +120,11 @@ pub(super) async fn compare_with_folder(
     Ok(comparison)
 }
 
-async fn find(client: &Client, global: &Global, text: &str) -> Result<api::RunName, Failure> {
+pub(super) async fn find(
+    client: &Client,
+    global: &Global,
+    text: &str,
+) -> Result<api::RunName, Failure> {
     let families = [Family::Job, Family::Run];
     let target = resolve(client, global, Target::parse(text), Intent::Use, &families).await?;
     if !target.kind.is_empty() && !families.iter().any(|family| family.includes(&target)) {

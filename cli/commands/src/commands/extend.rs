@@ -20,7 +20,7 @@ use crate::target::Target;
 pub(crate) struct Extend {
     /// NAME or KIND/NAME.
     #[arg(value_name = "JOB")]
-    job: String,
+    pub(super) job: String,
     /// The time to add, written as for --time: 30m, 2h or 1-00:00:00. Only an admin of the cluster
     /// can exceed the maximum of the job's queue.
     #[arg(value_name = "TIME", value_parser = extra_time)]

@@ -22,6 +22,8 @@ use crate::output::{
 };
 use crate::resolve::{self, Family, Intent};
 use crate::runs;
+use crate::runs::table::{Query, Sources};
+use crate::slurm::login::{Allocations, default_client};
 use crate::target::{Selection, Target, get_request};
 
 /// What people call claims.
@@ -64,27 +66,89 @@ pub(crate) struct Get {
     pub(crate) output: Output,
 }
 
+impl Get {
+    /// Whether it prints runs: as `muster get runs`, or below the jobs.
+    pub(super) fn lists_runs(&self) -> bool {
+        self.is_for_runs() || self.is_overview() && self.sort.is_none() && !self.watch
+    }
+
+    fn is_for_runs(&self) -> bool {
+        self.what.len() <= 2 && self.what.first().is_some_and(|word| word == runs::RESOURCE_TYPE)
+    }
+
+    fn has_filter(&self) -> bool {
+        self.all_namespaces || !self.selector.is_empty() || !self.job.is_empty()
+    }
+
+    fn is_overview(&self) -> bool {
+        let is_table = matches!(self.output.output, Format::Table | Format::Wide);
+        self.what.is_empty() && !self.has_filter() && is_table
+    }
+}
+
 /// Lists the objects of a type, for the `list` command of a family.
 pub(super) async fn run_for(global: &Global, kind: &str, args: Get) -> Result<ExitCode, Failure> {
     let what = [kind.to_owned()].into_iter().chain(args.what).collect();
     run(global, &Get { what, ..args }).await
 }
 
+/// Lists the runs of Slurm jobs together with those of the default directory.
+pub(super) async fn run_with(
+    global: &Global,
+    args: &Get,
+    allocations: &Allocations,
+) -> Result<ExitCode, Failure> {
+    let client = default_client(global)?;
+    let others = allocations.runs(&global.namespace)?;
+    print_runs(global, args, Sources { client: client.as_ref(), others }).await
+}
+
+async fn print_runs(
+    global: &Global,
+    args: &Get,
+    sources: Sources<'_>,
+) -> Result<ExitCode, Failure> {
+    let format = args.output.output;
+    if args.is_for_runs() {
+        runs::table::print(sources, global, runs_query(args)?).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let mut jobs = api::ListReply::default();
+    if let Some(client) = sources.client {
+        jobs = Spinner::show_during("listing", client.list(list_request(global, args, "jobs")))
+            .await?;
+    }
+    let max_ended = (!args.all).then_some(MAX_ENDED_JOBS);
+    let options = TableOptions::of(format);
+    runs::table::print_jobs_and_runs(sources, global, &jobs.items, max_ended, options).await?;
+    print_omitted(jobs.omitted.unwrap_or(0));
+    Ok(ExitCode::SUCCESS)
+}
+
+fn runs_query(args: &Get) -> Result<Query<'_>, Failure> {
+    if args.watch || args.has_filter() {
+        return Err(Failure::usage(
+            "runs cannot be filtered or watched; only -n, -o, --all and --sort apply to them",
+        ));
+    }
+    let name = args.what.get(1).map(String::as_str);
+    if name.is_some_and(|name| JobName::new(name).is_err()) {
+        return Err(Failure::usage("`muster get runs` takes the name of a job, such as train"));
+    }
+    Ok(Query { name, sort: args.sort.as_deref(), all: args.all, format: args.output.output })
+}
+
 pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure> {
     let format = args.output.output;
-    if args.what.len() <= 2 && args.what.first().is_some_and(|word| word == runs::RESOURCE_TYPE) {
-        if args.watch || args.all_namespaces || !args.selector.is_empty() || !args.job.is_empty() {
-            return Err(Failure::usage(
-                "runs cannot be filtered or watched; only -n, -o, --all and --sort apply to them",
-            ));
-        }
-        let name = args.what.get(1).map(String::as_str);
-        if name.is_some_and(|name| JobName::new(name).is_err()) {
-            return Err(Failure::usage("`muster get runs` takes the name of a job, such as train"));
-        }
-        let query = runs::table::Query { name, sort: args.sort.as_deref(), all: args.all, format };
-        runs::table::print(&connect(global)?, global, query).await?;
-        return Ok(ExitCode::SUCCESS);
+    if args.is_for_runs() {
+        // A mistake in the arguments is reported before a missing coordinator.
+        runs_query(args)?;
+    }
+    if args.lists_runs() {
+        let client = connect(global)?;
+        return print_runs(global, args, Sources { client: Some(&client), others: Vec::new() })
+            .await;
     }
     if args.sort.is_some() {
         return Err(Failure::usage("--sort applies only to `muster get runs`"));
@@ -138,15 +202,6 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
     }
 
     let is_single_object = matches!(&selections[..], [selection] if selection.names.len() == 1);
-    let has_filter = args.all_namespaces || !args.selector.is_empty() || !args.job.is_empty();
-    if args.what.is_empty() && !has_filter && matches!(format, Format::Table | Format::Wide) {
-        let max_ended = (!args.all).then_some(MAX_ENDED_JOBS);
-        let options = TableOptions::of(format);
-        runs::table::print_jobs_and_runs(&client, global, &found, max_ended, options).await?;
-        print_omitted(omitted);
-        return Ok(ExitCode::SUCCESS);
-    }
-
     match &found[..] {
         [object] if is_single_object => print_one(object, format)?,
         [] if missing.is_some() => {}

@@ -19,7 +19,7 @@ use crate::target::Target;
 pub(crate) struct Mark {
     /// NAME, NAME@NUMBER or KIND/NAME.
     #[arg(value_name = "RUN")]
-    run: String,
+    pub(super) run: String,
     /// Also give the run this note.
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
@@ -35,7 +35,7 @@ pub(crate) struct Mark {
 pub(crate) struct Note {
     /// NAME, NAME@NUMBER or KIND/NAME.
     #[arg(value_name = "RUN")]
-    run: String,
+    pub(super) run: String,
     /// Replaces the run's note. An empty text removes it.
     #[arg(allow_hyphen_values = true)]
     text: String,

@@ -34,6 +34,7 @@ mod pipeline;
 mod queue;
 mod retention;
 mod role;
+mod routing;
 mod rsh;
 mod run;
 mod scale;
@@ -105,6 +106,7 @@ use crate::args::{Global, NamedObject, Output};
 use crate::exit::Failure;
 use crate::resolve::suggesting_job;
 use crate::runtime::client;
+use crate::slurm::login::Allocations;
 
 /// What client commands need from the daemons' crates. The binary provides it, so that this crate
 /// compiles beside them.
@@ -328,6 +330,15 @@ pub enum Command {
 
 /// Runs a command.
 pub fn run(global: &Global, command: Command, daemons: Daemons) -> Result<ExitCode, Failure> {
+    let run = |global: &Global, command| run_with(global, command, daemons);
+    match Allocations::find(global) {
+        Some(allocations) => routing::dispatch(&allocations, global, command, run),
+        None => run(global, command),
+    }
+}
+
+/// Runs a command with the coordinator that `global` selects.
+fn run_with(global: &Global, command: Command, daemons: Daemons) -> Result<ExitCode, Failure> {
     match command {
         Command::Down(args) => down::run(global, &args),
         Command::Disk(args) => client(disk::run(global, &args, daemons)),

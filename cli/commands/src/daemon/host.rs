@@ -95,9 +95,14 @@ fn other_host(data: &Path) -> Option<Host> {
     (recorded.name != own.name && !is_renamed).then_some(recorded)
 }
 
+/// Returns the name of the machine that last used a directory, if that is another one.
+pub(super) fn other_name(data: &Path) -> Option<String> {
+    Some(other_host(data)?.name)
+}
+
 /// Returns the name of another machine whose daemon or ranks use a directory.
 fn other_user(data: &Path) -> Option<String> {
-    let name = other_host(data)?.name;
+    let name = other_name(data)?;
     (DirectoryLock::is_held(data) || has_agent(data) || has_shims(data)).then_some(name)
 }
 

@@ -1,5 +1,6 @@
 //! Prints runs for `muster get`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -43,19 +44,48 @@ pub(crate) struct Query<'a> {
     pub(crate) format: Format,
 }
 
+/// Where the runs of a list come from.
+#[derive(Debug)]
+pub(crate) struct Sources<'a> {
+    /// The coordinator, if there is one.
+    pub(crate) client: Option<&'a Client>,
+    /// The runs of Slurm jobs.
+    pub(crate) others: Vec<Run>,
+}
+
+impl Sources<'_> {
+    /// Returns the runs, the newest first. The filter applies only to those of the coordinator.
+    async fn fetch(
+        self,
+        global: &Global,
+        filter: Filter<'_>,
+        with_settings: bool,
+    ) -> Result<Listing, Failure> {
+        let mut listing = match self.client {
+            Some(client) => fetch(client, global, filter, with_settings).await?,
+            None => Listing { runs: Vec::new(), is_partial: false },
+        };
+        listing.runs.extend(self.others);
+        listing.runs.sort_by_key(|run| Reverse(run.record.created_ms));
+        Ok(listing)
+    }
+}
+
 /// `muster get runs [NAME]`
 pub(crate) async fn print(
-    client: &Client,
+    sources: Sources<'_>,
     global: &Global,
     query: Query<'_>,
 ) -> Result<(), Failure> {
     let Query { name, sort, format, .. } = query;
     let is_table = matches!(format, Format::Table | Format::Wide);
     // The first rows decide the columns, and a wide table has all of them.
-    let is_paged = format == Format::Table && name.is_none() && sort.is_none();
+    let is_paged =
+        format == Format::Table && name.is_none() && sort.is_none() && sources.others.is_empty();
     let max_ended = is_paged.then_some(FIRST_ROWS);
     let with_settings = format != Format::Name || sort.is_some();
-    let listing = fetch(client, global, Filter { name, max_ended }, with_settings);
+    let client = sources.client;
+    let listing = sources.fetch(global, Filter { name, max_ended }, with_settings);
     let Listing { mut runs, is_partial } = Spinner::show_during("listing", listing).await?;
     if let Some(name) = name {
         // The runs of `train` include those that became `train-2` because it was still running.
@@ -82,7 +112,7 @@ pub(crate) async fn print(
             let is_grouped = sort.is_none() && io::stdout().is_terminal();
             let mut tables = Tables { format, sort, is_grouped, is_partial, last: None };
             tables.print(&runs);
-            if is_partial {
+            if is_partial && let Some(client) = client {
                 let key = |run: &Run| listing::key(&run.record);
                 let shown: BTreeSet<_> = runs.iter().map(key).collect();
                 let with_settings = tables.needs_settings();
@@ -91,7 +121,9 @@ pub(crate) async fn print(
                 tables.print(&older);
             }
         }
-        Format::Name => runs.iter().for_each(|run| line(format!("run/{}", run.record.name))),
+        Format::Name => runs.iter().for_each(|run| {
+            line(format!("run/{}", run.label.as_ref().unwrap_or(&run.record.name)))
+        }),
         Format::Json | Format::Yaml => {
             let items: Vec<Value> = runs.iter().map(to_json).collect();
             print_value(&json!({"kind": "List", "items": items}), format)?;
@@ -102,17 +134,21 @@ pub(crate) async fn print(
 
 /// Prints jobs, and the most recent runs below them. `max_ended` has limited the jobs.
 pub(crate) async fn print_jobs_and_runs(
-    client: &Client,
+    sources: Sources<'_>,
     global: &Global,
     jobs: &[api::Object],
     max_ended: Option<u32>,
     options: TableOptions,
 ) -> Result<(), Failure> {
-    let mut runs = fetch(client, global, Filter { name: None, max_ended }, true).await?.runs;
+    let mut runs = sources.fetch(global, Filter { name: None, max_ended }, true).await?.runs;
     // A manifest that has run only once is among the jobs above.
     runs.retain(|run| {
         let RunSummary { program, is_replaced, number, .. } = &run.record;
-        run.job.is_none() || program.is_some() || *is_replaced || number.is_some_and(|it| it.0 > 1)
+        run.job.is_none()
+            || run.label.is_some()
+            || program.is_some()
+            || *is_replaced
+            || number.is_some_and(|it| it.0 > 1)
     });
     runs.truncate(MAX_RECENT_RUNS);
     if runs.is_empty() {

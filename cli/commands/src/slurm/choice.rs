@@ -16,7 +16,7 @@ use super::ledger::Ledger;
 use super::session::Session;
 use crate::args::Global;
 use crate::connect::{active_login, data_dir, default_data_dir};
-use crate::daemon::{Endpoint, host};
+use crate::daemon::{Endpoint, handover, host};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::print_message;
@@ -87,6 +87,7 @@ pub(crate) fn select(global: &Global, work: Work<'_>) -> Result<Global, Failure>
         );
         return Err(Failure::unreachable(ErrorCode::DAEMON_START_FAILED, message));
     }
+    handover::request(&default_data_dir()?);
     print_message(format!(
         "warning: {reason}, so the run uses the default data directory: it runs only on this \
          machine, does not inherit the script's variables, and is neither saved before Slurm's \

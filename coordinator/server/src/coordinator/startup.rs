@@ -215,7 +215,9 @@ impl Coordinator {
         let data = &self.config.data;
         let keys = encryption::open_directory(data, self.config.key_directory.as_deref())
             .map_err(|error| ConfigError::KeyDirectory(error.to_string()))?;
-        let config = DriverConfig { data: member_dir(&self.config), origin, known, keys };
+        let segment_bytes = self.config.segment_bytes;
+        let config =
+            DriverConfig { data: member_dir(&self.config), origin, known, keys, segment_bytes };
         let outbox = Outbox::default();
 
         let (auth_changes, changes) = watch::channel(0);
@@ -311,7 +313,7 @@ impl Coordinator {
 
     /// Starts the leader's loop, the controllers and the other background loops.
     fn start_loops(&self, member: &Member, tasks: &Tasks) -> Result<Shared, Error> {
-        let Member { cluster, driver, hub, dialer, .. } = member;
+        let Member { cluster, driver, hub, .. } = member;
 
         let pending_reasons = Arc::new(PendingReasons::default());
         let preparation = Arc::new(PreparationProgress::default());
@@ -333,6 +335,31 @@ impl Coordinator {
         let feed = Arc::new(feed);
         let feed_task = Arc::clone(&feed);
         tasks.spawn(FEED_TASK, async move { run_with_driver(feed_task.run()).await });
+
+        caches::save_settings(&self.config);
+        let folders = FolderStore::open(&self.config.data.join(caches::FOLDERS_DIRECTORY));
+        let folders = folders.map_err(|error| Error::Store(error.to_string()))?;
+        let arrivals = Arrivals::default();
+        let shared = Shared {
+            pending_reasons,
+            preparation,
+            leader,
+            calls,
+            tunnels,
+            feed,
+            folders,
+            arrivals,
+        };
+        if !self.config.is_passive {
+            self.start_upkeep(member, &shared, tasks)?;
+        }
+        Ok(shared)
+    }
+
+    /// Starts the controllers, and the loops that copy, move and delete data.
+    fn start_upkeep(&self, member: &Member, shared: &Shared, tasks: &Tasks) -> Result<(), Error> {
+        let Member { cluster, driver, dialer, .. } = member;
+        let Shared { pending_reasons, calls, tunnels, folders, arrivals, .. } = shared;
         let runs = match self.config.pipeline_root {
             Some(_) => Runs::new(self.config.pipeline_root()),
             None => Runs::new(self.config.pipeline_root())
@@ -345,11 +372,11 @@ impl Coordinator {
             run_with_driver(controllers::run(
                 driver.clone(),
                 controllers::Sources {
-                    agents: Arc::clone(&calls),
+                    agents: Arc::clone(calls),
                     tunnels: tunnels.clone(),
                     buckets: self.buckets(cluster),
                 },
-                Experiments::with_waits(Arc::<PendingReasons>::clone(&pending_reasons)),
+                Experiments::with_waits(Arc::<PendingReasons>::clone(pending_reasons)),
                 runs,
                 Recurring::with_roles(Arc::new(member.authorities.clone())),
                 Notebooks { page_url: Some(self.page_url()) },
@@ -364,19 +391,16 @@ impl Coordinator {
         tasks.spawn(ARTIFACTS_TASK, run_with_driver(artifacts.collect_garbage(driver.clone())));
 
         let root = self.config.pipeline_root();
-        let sweep = sweep_claims(driver.clone(), Arc::clone(&calls), cluster.clone(), root);
+        let sweep = sweep_claims(driver.clone(), Arc::clone(calls), cluster.clone(), root);
         tasks.spawn(ARTIFACTS_TASK, run_with_driver(sweep));
 
-        let data = self.data_context(member, &calls);
+        let data = self.data_context(member, calls);
         tasks.spawn(DATA_TASK, run_with_driver(keep_records(data.clone())));
         tasks.spawn(DATA_TASK, run_with_driver(run_moves(data)));
 
-        let expire = retention::expire_jobs_without_outputs(driver.clone(), Arc::clone(&calls));
+        let expire = retention::expire_jobs_without_outputs(driver.clone(), Arc::clone(calls));
         tasks.spawn(RETENTION_TASK, run_with_driver(expire));
 
-        caches::save_settings(&self.config);
-        let folders = FolderStore::open(&self.config.data.join(caches::FOLDERS_DIRECTORY));
-        let folders = folders.map_err(|error| Error::Store(error.to_string()))?;
         if let Some(schedule) = self.config.backups.clone() {
             let storage = Storage::open(&schedule.folder).map_err(ConfigError::from)?;
             let metrics = member.metrics.backups.clone();
@@ -385,25 +409,23 @@ impl Coordinator {
             tasks.spawn(BACKUPS_TASK, run_with_driver(backups));
         }
 
-        let arrivals = Arrivals::default();
         let replicate =
             folders::replicate(driver.clone(), dialer.clone(), folders.clone(), arrivals.clone());
         tasks.spawn(FOLDERS_TASK, run_with_driver(replicate));
         let take_back = folders::take_back(
             driver.clone(),
-            Arc::clone(&calls),
+            Arc::clone(calls),
             dialer.clone(),
             folders.clone(),
             arrivals.clone(),
         );
         tasks.spawn(FOLDERS_TASK, run_with_driver(take_back));
-        let copies =
-            crate::models::keep_copies(driver.clone(), Arc::clone(&calls), folders.clone());
+        let copies = crate::models::keep_copies(driver.clone(), Arc::clone(calls), folders.clone());
         tasks.spawn(FOLDERS_TASK, run_with_driver(copies));
-        let copies = crate::data_sets::keep_copies(driver.clone(), Arc::clone(&calls));
+        let copies = crate::data_sets::keep_copies(driver.clone(), Arc::clone(calls));
         tasks.spawn(FOLDERS_TASK, run_with_driver(copies));
 
-        Ok(Shared { pending_reasons, preparation, leader, calls, tunnels, feed, folders, arrivals })
+        Ok(())
     }
 
     /// Returns the URL at which the users of notebooks open the web page.

@@ -27,7 +27,7 @@ mod programs;
 mod retention;
 mod run_marks;
 mod run_records;
-mod selection;
+pub(crate) mod selection;
 mod stacks;
 mod training;
 mod usage;

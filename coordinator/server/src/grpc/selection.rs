@@ -28,8 +28,8 @@ pub(super) struct Selection<'r> {
 
 /// The jobs that a request selects, in the order of their creation.
 #[derive(Debug)]
-pub(super) struct SelectedJobs {
-    pub(super) ids: Vec<JobId>,
+pub(crate) struct SelectedJobs {
+    pub(crate) ids: Vec<JobId>,
     /// How many further jobs match, but are beyond `max_ended`.
     pub(super) omitted: u64,
 }
@@ -151,7 +151,7 @@ impl<'r> Selection<'r> {
 }
 
 /// Selects the jobs of a `ListRuns` request.
-pub(super) fn runs(
+pub(crate) fn runs(
     state: &State,
     namespace: &Namespace,
     name: &str,

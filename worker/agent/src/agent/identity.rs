@@ -151,6 +151,14 @@ impl Identity {
         Ok(identity)
     }
 
+    /// Returns the name under which an agent was last admitted and its id, without changing its
+    /// directory.
+    pub(super) fn admitted_node(data: &Path) -> io::Result<Option<(NodeName, String)>> {
+        let parse = |bytes: &[u8]| serde_json::from_slice::<IdentityFile>(bytes);
+        let stored = muster_disk::parse_optional(&data.join(FILE_NAME), parse)?;
+        Ok(stored.and_then(|stored| Some((stored.node?, stored.agent))))
+    }
+
     /// Returns a handle to the cluster that the agent knows now, whatever becomes of the file.
     pub(super) fn known_cluster(&self) -> Arc<Mutex<KnownCluster>> {
         Arc::clone(&self.known_cluster)

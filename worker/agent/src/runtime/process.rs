@@ -102,6 +102,13 @@ impl ProcessRuntime {
         bases::start_settling(&shared);
         Ok(OpenedRuntime { runtime: Self { shared }, adopted, events })
     }
+
+    /// Returns a runtime that has no replicas, for reading the logs and outputs in a directory that
+    /// is not locked or changed. Its path must contain no link.
+    pub(crate) fn for_reading(config: Config, images: Arc<dyn Images>, tasks: Tasks) -> Self {
+        let data = directory::DataDirectory::at(&config.data);
+        Self { shared: Arc::new(Shared::new(config, data, images, tasks).0) }
+    }
 }
 
 impl Runtime for ProcessRuntime {

@@ -62,6 +62,13 @@ pub(crate) struct Delete {
     pub(crate) ignore_not_found: bool,
 }
 
+impl Delete {
+    /// Whether it selects objects by `--all` or a filter, and not by their names.
+    pub(crate) fn is_bulk(&self) -> bool {
+        self.all || self.selector.is_some() || self.older_than.is_some() || self.phase.is_some()
+    }
+}
+
 /// What to do with objects that a deleted object owns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Cascade {

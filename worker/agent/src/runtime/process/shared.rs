@@ -122,7 +122,8 @@ pub(super) struct Shared {
     warned_jobs: Mutex<BTreeSet<Uid>>,
     events: mpsc::Sender<RuntimeEvent>,
     watcher: LogWatcher,
-    _lock: OwnedFd,
+    /// `None` for a runtime that only reads.
+    _lock: Option<OwnedFd>,
 }
 
 impl std::fmt::Debug for Shared {
@@ -163,14 +164,26 @@ impl Shared {
             warn!("{warning}");
         }
 
+        let module = ModuleCopy::create(&data.modules(), &data.replicas()).ok();
+        let (shared, events) = Self::new(config, data, images, tasks);
+        Ok((Arc::new(Self { cgroups, module, _lock: Some(lock), ..shared }), events))
+    }
+
+    /// Returns the state without a lock, control groups or the Python module. It touches no file.
+    pub(super) fn new(
+        config: Config,
+        data: DataDirectory,
+        images: Arc<dyn Images>,
+        tasks: Tasks,
+    ) -> (Self, Events) {
         let watcher = LogWatcher::start(&tasks);
         let (events_tx, events) = Events::channel();
         let shared = Self {
             devices: Mutex::new(Devices::new(config.gpus.clone())),
-            module: ModuleCopy::create(&data.modules(), &data.replicas()).ok(),
+            module: None,
             config,
             data,
-            cgroups,
+            cgroups: Cgroups::default(),
             memory_sampler: MemorySampler::default(),
             images,
             image_locks: ImageLocks::default(),
@@ -185,10 +198,10 @@ impl Shared {
             warned_jobs: Mutex::default(),
             events: events_tx,
             watcher,
-            _lock: lock,
+            _lock: None,
         };
 
-        Ok((Arc::new(shared), events))
+        (shared, events)
     }
 
     /// Arranges for the agent's unused control groups to be removed on shutdown. The lock is still

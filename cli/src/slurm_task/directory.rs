@@ -1,0 +1,125 @@
+//! Keeps the directory of a Slurm job readable from other machines, and small after the job.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use muster_commands::slurm::messages::JOIN_TOKEN_FILE;
+use muster_coordinator::Overview;
+use muster_model::run_summary::RunPhase;
+use muster_slurm::{JobDirectory, JobRun, Summaries};
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::warn;
+
+/// The shortest time between two looks at the state.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest time between two writes if only metrics have changed. The home is a shared disk.
+const METRICS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the daemons create again when they start, in any of their data directories.
+const RECREATED: [&str; 13] = [
+    JOIN_TOKEN_FILE,
+    "agent/lock",
+    "agent/modules",
+    "agent/warm",
+    "agent/caches.json",
+    "coordinator/caches.json",
+    "coordinator/log/LOCK",
+    "agent-process.json",
+    "artifact-roots",
+    "gateway-port",
+    "host.json",
+    "runs/routine.json",
+    "web.key",
+];
+/// The directories in which the daemons reserve space for their next atomic writes.
+const WITH_RESERVES: [&str; 4] = ["", "agent", "agent/trust", "trust"];
+
+/// Replaces the job's summaries whenever its runs change, until it is dropped.
+pub(super) async fn keep_summaries(directory: &JobDirectory, mut overview: Overview) -> Infallible {
+    let mut written: Option<(Summaries, Instant)> = None;
+    loop {
+        let mut next = Instant::now() + Summaries::REFRESH_INTERVAL;
+        match summarize(&overview) {
+            Ok(current) => {
+                let due = written.as_ref().map(|(last, at)| *at + write_delay(last, &current));
+                match due.filter(|due| *due > Instant::now()) {
+                    Some(due) => next = due,
+                    None => {
+                        store(directory, &current);
+                        written = Some((current, Instant::now()));
+                    }
+                }
+            }
+            Err(error) => warn!(%error, "the runs cannot be listed for the login node"),
+        }
+        sleep(CHECK_INTERVAL).await;
+        let _ = timeout_at(next, overview.changed()).await;
+    }
+}
+
+fn write_delay(last: &Summaries, current: &Summaries) -> Duration {
+    fn phases(summaries: &Summaries) -> Vec<(&str, RunPhase)> {
+        summaries.runs.iter().map(|run| (&*run.summary.uid, run.summary.phase)).collect()
+    }
+    if phases(last) != phases(current) {
+        Duration::ZERO
+    } else if last.runs != current.runs {
+        METRICS_INTERVAL
+    } else {
+        Summaries::REFRESH_INTERVAL
+    }
+}
+
+fn summarize(overview: &Overview) -> io::Result<Summaries> {
+    let runs = overview.runs()?.into_iter();
+    let runs =
+        runs.map(|(namespace, summary)| JobRun { namespace: namespace.to_string(), summary });
+    Ok(Summaries::new(runs.collect()))
+}
+
+/// Writes on the calling thread, so that no write can follow the last one of [`finish`].
+fn store(directory: &JobDirectory, summaries: &Summaries) {
+    if let Err(error) = directory.store_summaries(summaries) {
+        warn!(%error, "the runs cannot be recorded for the login node");
+    }
+}
+
+/// Records the last summaries, and removes what neither a reader nor a later attempt needs. The
+/// coordinator must have stopped, and [`keep_summaries`] with it.
+pub(super) fn finish(directory: &JobDirectory, overview: &Overview) {
+    let stored = summarize(overview).and_then(|mut summaries| {
+        summaries.interrupt();
+        directory.store_summaries(&summaries)
+    });
+    if let Err(error) = stored {
+        warn!(%error, "the runs cannot be recorded for the login node");
+    }
+
+    if let Err(error) = muster_coordinator::shrink(&directory.path) {
+        warn!(%error, "the log of the coordinator cannot be compacted");
+    }
+    let trimmed = directory.existing_nodes().and_then(|nodes| {
+        nodes.iter().chain([&directory.path]).try_for_each(|data| remove_recreated(data))
+    });
+    if let Err(error) = trimmed {
+        warn!(%error, "temporary files of the daemons cannot be removed");
+    }
+}
+
+fn remove_recreated(data: &Path) -> io::Result<()> {
+    let mut paths = Vec::from(RECREATED.map(|path| data.join(path)));
+    for folder in WITH_RESERVES {
+        let files = muster_disk::entries(&data.join(folder))?.into_iter().map(|entry| entry.path());
+        paths.extend(files.filter(|file| {
+            file.extension().is_some_and(|extension| extension == "spare" || extension == "removed")
+        }));
+    }
+    for path in paths {
+        let removed =
+            if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        muster_disk::optional(&path, removed)?;
+    }
+    Ok(())
+}
