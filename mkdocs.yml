@@ -76,6 +76,7 @@ nav:
       - guides/findings.md
       - guides/compare-runs.md
       - guides/scheduling.md
+      - guides/slurm.md
       - guides/fine-tuning.md
       - guides/experiments.md
       - guides/pipelines.md

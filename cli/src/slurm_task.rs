@@ -22,9 +22,11 @@ use muster_commands::connect::read_token;
 use muster_commands::daemon::make_private;
 use muster_commands::exit::Failure;
 use muster_commands::slurm::messages::{self, FromTask, JOIN_TOKEN_FILE, ToTasks};
-use muster_commands::slurm::{DIRECT_ARGUMENT, TASK_COMMAND, accepts_connections, not_started};
+use muster_commands::slurm::{
+    DIRECT_ARGUMENT, TASK_COMMAND, accepts_connections, ignore_slurm_logs, not_started,
+};
 use muster_service::{LogFormat, Signals, Supervisor, init_telemetry};
-use muster_slurm::{JobDirectory, step, variables};
+use muster_slurm::{Attempt, JobDirectory, step, variables};
 use muster_trust::JoinToken;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
@@ -56,6 +58,8 @@ struct Task {
     coordinator: watch::Sender<Option<String>>,
     /// Notified when the time limit is announced.
     time_limit: Notify,
+    /// Notified when a command cannot reach the coordinator.
+    unreachable: Notify,
 }
 
 pub(crate) fn run(arguments: &[OsString]) -> Result<ExitCode, Failure> {
@@ -86,6 +90,7 @@ fn serve(directory: JobDirectory, index: u32) -> Result<ExitCode, Failure> {
     rustix::stdio::dup2_stderr(log).map_err(io::Error::from)?;
     let _telemetry = init_telemetry(std::env::var("MUSTER_LOG").ok().as_deref(), LogFormat::Text);
 
+    ignore_slurm_logs(directory.attempt()?.iter().flat_map(Attempt::output_files));
     let own = node_options::variables();
     let task = Arc::new(Task {
         directory,
@@ -93,6 +98,7 @@ fn serve(directory: JobDirectory, index: u32) -> Result<ExitCode, Failure> {
         inheritance: Arc::new(Inheritance::new(&own, variables::of_job(&own))),
         coordinator: watch::Sender::default(),
         time_limit: Notify::new(),
+        unreachable: Notify::new(),
     });
     let reader = Arc::clone(&task);
     std::thread::spawn(move || reader.read_input());
@@ -141,6 +147,7 @@ impl Task {
                 }
                 Ok(ToTasks::Variables { id, variables }) => self.inheritance.insert(id, variables),
                 Ok(ToTasks::TimeLimit) => self.time_limit.notify_one(),
+                Ok(ToTasks::Unreachable) => self.unreachable.notify_one(),
                 // The error could quote a secret.
                 Err(_) => warn!("a message from a command cannot be read"),
             }
@@ -200,8 +207,11 @@ impl Task {
         self.start_agent(&options.node, membership, &supervisor).await?;
 
         let work = async {
-            let signal = signals.next().await;
-            info!(signal, "serving the coordinator until it has saved the runs");
+            tokio::select! {
+                _ = signals.next() => {}
+                () = self.unreachable.notified() => {}
+            }
+            info!("stopping once the coordinator has, which may still be saving runs");
             let _ = tokio::task::spawn_blocking(move || {
                 while accepts_connections(&coordinator) {
                     std::thread::park_timeout(STOP_POLL_INTERVAL);

@@ -32,6 +32,7 @@ const SECTIONS: [Section; 5] = [
                 "MUSTER_ENVIRONMENTS",
                 "The directory of a node's cached [environments](training/environments.md)",
             ),
+            ("MUSTER_SLURM", "`0` ignores the [allocation](../guides/slurm.md) of a Slurm job"),
             ("MUSTER_RECORD", "`0` turns off the [recording](runs.md) of code in place"),
             (
                 "MUSTER_BUCKET_IDENTITY",

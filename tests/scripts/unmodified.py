@@ -48,7 +48,7 @@ def reach(fold, event, step):
         time.sleep(2)
     if event == "step" and os.path.exists("crawl"):
         print(f"crawls in attempt {os.environ.get('SLURM_RESTART_COUNT', '0')}", flush=True)
-        time.sleep(4)
+        time.sleep(6)
 
 
 def data(fold):

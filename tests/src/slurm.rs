@@ -26,6 +26,7 @@ pub struct SlurmSite {
     exit_codes: RefCell<BufReader<ChildStdout>>,
     command_count: Cell<u32>,
     home: TempDir,
+    _programs: TempDir,
 }
 
 impl SlurmSite {
@@ -44,13 +45,24 @@ impl SlurmSite {
 
         let home = tempfile::tempdir().expect("a temporary folder");
         fs::create_dir(home.path().join("commands")).expect("a folder");
+        // A build that replaced the file would leave the site's mount of it without a name.
+        let programs = tempfile::tempdir().expect("a temporary folder");
+        let program = programs.path().join("muster");
+        if fs::hard_link(muster_binary(), &program).is_err() {
+            Outcome::of(
+                Command::new("cp").arg(muster_binary()).arg(&program).output().expect("cp runs"),
+            )
+            .ok();
+        }
+
         let mut command = Command::new("bash");
         command.arg(script_path("slurm/site.sh")).arg("--home").arg(home.path());
-        command.arg("--program").arg(muster_binary()).args(options).args(["bash", "-c", SERVER]);
+        command.arg("--program").arg(program).args(options).args(["bash", "-c", SERVER]);
         let mut site =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("bash runs");
         let exit_codes = RefCell::new(BufReader::new(site.stdout.take().expect("it is piped")));
-        let site = Self { site, exit_codes, command_count: Cell::new(0), home };
+        let site =
+            Self { site, exit_codes, command_count: Cell::new(0), home, _programs: programs };
         site.next_exit_code();
         fs::copy(script_path("slurm/count.py"), site.path("count.py")).expect("it is copied");
         Some(site)

@@ -45,6 +45,13 @@ pub struct Attempt {
     pub stage: Stage,
 }
 
+impl Attempt {
+    /// Returns the files to which Slurm is known to write the script's output.
+    pub fn output_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.details.iter().flat_map(|details| &details.output_files)
+    }
+}
+
 /// How far an [`Attempt`] has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {

@@ -27,8 +27,8 @@ pub fn command(nodes: u32, gpus_per_node: u32, program: &OsStr) -> Command {
     command.args([format!("--nodes={nodes}"), format!("--ntasks={nodes}")]);
     command.args(["--ntasks-per-node=1", "--overlap", "--whole", "--cpu-bind=none"]);
     command.args(["--mpi=none", "--export=ALL", "--job-name=muster", "--input=all"]);
-    // A daemon that has crashed is started again with all others, but a lost node stops none.
-    command.args(["--kill-on-bad-exit=1", "--no-kill", "--wait=0"]);
+    // If Slurm stopped the other tasks when one ends, they would take that for the job's end.
+    command.args(["--kill-on-bad-exit=0", "--no-kill", "--wait=0"]);
     if gpus_per_node > 0 {
         command.arg(format!("--gres=gpu:{gpus_per_node}"));
     }

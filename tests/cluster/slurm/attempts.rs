@@ -112,13 +112,13 @@ fn each_command_of_a_script_continues_its_own_run() {
 
 #[test]
 #[ignore = "long: starts Slurm"]
-fn a_killed_rank_or_daemon_restarts_inside_the_allocation() {
+fn a_killed_rank_or_coordinator_restarts_inside_the_allocation() {
     let Some(site) = SlurmSite::start(&[]) else { return };
     let job = site.submit("--nodes=2", TRAIN);
     site.wait_for_starts("train", 2);
 
     let daemon = "pkill -9 -f '^[^ ]*muster slurm-task'";
-    let kills = [("n2", "kill -9 $(cat train.pid1)"), ("n2", daemon), ("n1", daemon)];
+    let kills = [("n2", "kill -9 $(<train.pid1)"), ("n1", daemon)];
     for (count, (node, kill)) in (2..).zip(kills) {
         site.sh(&format!("srun --overlap --jobid={job} -N1 -n1 -w {node} bash -c \"{kill}\"")).ok();
         site.wait_for_starts("train", 2 * count);
@@ -126,6 +126,8 @@ fn a_killed_rank_or_daemon_restarts_inside_the_allocation() {
 
     let output = finish(&site, &job);
     assert_eq!(output.matches("this is count@").count(), 1, "{output}");
+    assert!(!output.contains("slurm-1.out"), "{output}");
+    assert_eq!(site.sh("find .muster-saved -name 'slurm-*'").ok().stdout, "");
 }
 
 #[test]
@@ -177,7 +179,9 @@ fn an_unmodified_trainer_survives_time_limits_a_preemption_and_a_lost_node() {
         until(&text, || site.output(&job).contains(&text).then_some(()));
     };
 
-    wait_for_attempt(2);
+    for number in 0..=2 {
+        wait_for_attempt(number);
+    }
     site.submit("--partition=urgent --nodes=2 --exclusive", "true");
     wait_for_attempt(3);
     site.sh("site crash n1; rm crawl").ok();

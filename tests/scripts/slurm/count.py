@@ -35,6 +35,8 @@ for step in itertools.count(first):
         with muster.checkpoint(step) as checkpoint:
             time.sleep(float(os.environ.get("SAVE_SECONDS", "0")))
             checkpoint.path(f"state-{rank}").touch()
+    if muster.should_stop():
+        sys.exit(143)
     if f"{tag}.end" in os.listdir():
         break
 print("finished", tag)

@@ -2,10 +2,12 @@
 //!
 //! It has the cluster's keys and the files of other runs, so it is neither sent nor recorded, and
 //! no job counts as its writer. The directory may also have files of the user, or be the project
-//! itself, so Muster's entries are known by their names.
+//! itself, so Muster's entries are known by their names. In a Slurm job, the same holds for the
+//! logs that Slurm writes.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use muster_model::matches_any_pattern;
 
@@ -27,6 +29,22 @@ const OWN_ENTRIES: &str = ".muster-data .*.new .*.removed .*.spare *.key agent a
     gateway-port host.json https idle.json keys mlflow notebook-links port-*.taken runs token \
     trust uploads web-proxy";
 
+/// The output files of the Slurm job in which this process works, if it does.
+static SLURM_LOGS: OnceLock<Vec<PathBuf>> = OnceLock::new();
+
+/// Makes this process count a Slurm job's output files, and those with Slurm's default name, as the
+/// data of a daemon. Only the first call has an effect.
+pub fn ignore_slurm_logs<'p>(files: impl IntoIterator<Item = &'p PathBuf>) {
+    SLURM_LOGS.get_or_init(|| files.into_iter().filter_map(|it| it.canonicalize().ok()).collect());
+}
+
+fn is_slurm_log(path: &Path) -> bool {
+    let Some(files) = SLURM_LOGS.get() else { return false };
+    let name = path.file_name().and_then(|name| name.to_str());
+    name.is_some_and(|name| name.starts_with("slurm-") && name.strip_suffix(".out").is_some())
+        || files.iter().any(|file| file == path)
+}
+
 /// Whether a daemon keeps its data in a directory.
 pub fn is_data_directory(directory: &Path) -> bool {
     SIGNS.iter().any(|paths| paths.iter().all(|path| directory.join(path).exists()))
@@ -35,7 +53,7 @@ pub fn is_data_directory(directory: &Path) -> bool {
 /// Whether a path is one of Muster's entries in a data directory, or a data directory that has
 /// nothing else.
 pub fn is_daemon_data(path: &Path, is_directory: bool) -> bool {
-    if has_own_name(path) && path.parent().is_some_and(is_data_directory) {
+    if is_slurm_log(path) || has_own_name(path) && path.parent().is_some_and(is_data_directory) {
         return true;
     }
     is_directory
@@ -47,6 +65,8 @@ fn has_own_name(path: &Path) -> bool {
     match path.file_name().and_then(|name| name.to_str()) {
         // Many projects have a folder of this name. Muster's is beside its environments.
         Some("images") => path.with_file_name("environments").exists(),
+        // The directory of a Slurm job has no files of the user.
+        _ if path.ancestors().nth(2).is_some_and(|root| root.ends_with("muster-slurm")) => true,
         name => name.is_some_and(|name| matches_any_pattern(OWN_ENTRIES, name)),
     }
 }

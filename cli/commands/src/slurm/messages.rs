@@ -19,6 +19,8 @@ pub enum ToTasks {
     Variables { id: String, variables: Vec<(String, String)> },
     /// A command has received the signal that announces the time limit.
     TimeLimit,
+    /// A command cannot reach the coordinator. It starts the step again once all tasks have ended.
+    Unreachable,
 }
 
 /// A message to the command that starts the step.

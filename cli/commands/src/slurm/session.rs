@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use muster_folders::Digest;
+use muster_folders::{Digest, ignore_slurm_logs};
 use muster_launch::batch_script::BatchScript;
-use muster_slurm::{Allocation, JobDirectory, Stage, variables};
+use muster_slurm::{Allocation, Attempt, JobDirectory, Stage, variables};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
@@ -80,6 +80,7 @@ impl Session {
             None => (start::start(self)?, true),
         };
 
+        ignore_slurm_logs(self.directory.attempt()?.iter().flat_map(Attempt::output_files));
         if !self.has_sent_variables.swap(true, Ordering::Relaxed) || is_new {
             let id = self.variables_id.clone();
             self.send(&ToTasks::Variables { id, variables: self.variables.clone() })?;
@@ -145,10 +146,15 @@ impl Session {
     /// Returns the endpoint of a step that runs, after waiting for one that is ending.
     fn running_endpoint(&self) -> Result<Option<Endpoint>, Failure> {
         let started = Instant::now();
-        while self.open_input()?.is_some() {
+        let mut has_reported = false;
+        while let Some(input) = self.open_input()? {
             let endpoint = Endpoint::read(&self.directory.path);
             if endpoint.as_ref().is_some_and(|it| accepts_connections(&it.grpc)) {
                 return Ok(endpoint);
+            }
+            if !std::mem::replace(&mut has_reported, true) {
+                // The step may have ended meanwhile.
+                let _ = messages::send(input, &ToTasks::Unreachable);
             }
             if started.elapsed() > END_TIMEOUT {
                 return Err(not_started(format!(
