@@ -151,8 +151,8 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
     })
 }
 
-/// Waits until the daemon has been idle for `timeout`, or briefly while another machine asks for its
-/// directory. Never returns without a timeout.
+/// Waits until the daemon has been idle for `timeout`, or briefly while another machine asks for
+/// its directory. Never returns without a timeout.
 async fn until_idle(started: &Started, timeout: Option<Duration>, data: &std::path::Path) {
     let handover = async {
         loop {

@@ -73,6 +73,10 @@ fn the_runs_of_ended_jobs_are_read_compared_and_deleted() {
     assert_eq!(results(&site), ["fit@s2.2 Succeeded"]);
     contains(&site.sh("muster logs fit").ok().stdout, "loss 0.125");
     assert_eq!(site.sh(&format!("muster delete fit@s2.2 >&2; ls {JOBS}")).ok().stdout, "");
+
+    // Slurm kills the daemons of a task as soon as its command has exited.
+    site.sh("srun muster run -- python3 fit.py --lr 1").ok();
+    assert_eq!(results(&site), ["fit@s3-0-0 Succeeded"]);
 }
 
 #[test]

@@ -330,11 +330,16 @@ pub enum Command {
 
 /// Runs a command.
 pub fn run(global: &Global, command: Command, daemons: Daemons) -> Result<ExitCode, Failure> {
+    let follows_runs = matches!(command, Command::Run(_) | Command::Wait(_));
     let run = |global: &Global, command| run_with(global, command, daemons);
-    match Allocations::find(global) {
+    let result = match Allocations::find(global) {
         Some(allocations) => routing::dispatch(&allocations, global, command, run),
         None => run(global, command),
+    };
+    if follows_runs && muster_slurm::current_job().is_some() {
+        routing::wait_for_summaries(global);
     }
+    result
 }
 
 /// Runs a command with the coordinator that `global` selects.

@@ -80,7 +80,23 @@ pub(super) fn dispatch(
         Command::Wait(args) if route.has_ended() => args.timeout = args.timeout.min(ENDED_WAIT),
         _ => {}
     }
-    run(&route.global, command)
+    let follows_log = matches!(&command, Command::Logs(args) if args.follow);
+    match run(&route.global, command).map_err(|failure| route.explain_failure(failure)) {
+        Err(failure) if follows_log && failure.code() == Some(ErrorCode::JOB_ENDED) => {
+            print_message(failure.to_string());
+            Ok(ExitCode::SUCCESS)
+        }
+        result => result,
+    }
+}
+
+/// Waits briefly until the summaries of this process's Slurm job have the results that a command
+/// has seen. Under `srun`, the daemons are killed as soon as the command exits.
+pub(super) fn wait_for_summaries(global: &Global) {
+    if let Some(allocations) = Allocations::find(global) {
+        // The command has its result, whatever becomes of the coordinator.
+        let _ = client(allocations.wait_for_summaries(global));
+    }
 }
 
 /// Returns the arguments that name runs, or `None` if the command is about something else.

@@ -199,6 +199,7 @@ mod tests {
     #[test]
     fn the_proxy_command_survives_ssh_and_the_shell() {
         let global = Global {
+            slurm: None,
             server: None,
             token_file: None,
             data_dir: Some("/data/100% full".into()),

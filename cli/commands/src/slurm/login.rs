@@ -1,11 +1,10 @@
 //! Finds the runs of Slurm jobs for commands other than `muster run`, on any machine that shares
 //! the home.
 //!
-//! | the command names | it goes to |
-//! |---|---|
-//! | something in the Slurm job in which it runs | that job's coordinator |
-//! | `train@s4711`, or a `train` whose newest run is in a Slurm job | that job's coordinator while it runs, and afterwards a [reader] |
-//! | anything else | the default data directory |
+//! - What the Slurm job of the command itself has, its coordinator serves.
+//! - `train@s4711`, and a `train` whose newest run is in a Slurm job, go to that job's coordinator
+//!   while it runs, and afterwards to a [reader].
+//! - Anything else goes to the default data directory.
 
 mod deletion;
 mod jobs;

@@ -1,5 +1,7 @@
 //! Chooses the coordinator that has what a command names.
 
+use std::time::Duration;
+
 use muster_client::Client;
 use muster_model::ErrorCode;
 use muster_model::run_summary::RunPhase;
@@ -10,7 +12,7 @@ use super::jobs::{Allocations, Found, ask_slurm};
 use super::names::{Name, Word};
 use super::reader::Reader;
 use crate::args::Global;
-use crate::connect::{connect, data_dir};
+use crate::connect::{ask_briefly, connect, data_dir};
 use crate::daemon::Endpoint;
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -18,6 +20,10 @@ use crate::resolve::{self, Family};
 use crate::runs::{self, Filter};
 use crate::slurm::accepts_connections;
 use crate::target::get_request;
+
+/// How often and at which intervals a command looks for its results in the summaries.
+const SUMMARY_CHECKS: u32 = 250;
+const SUMMARY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What a command needs of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +71,18 @@ impl Route {
         self.reader.is_some()
     }
 
+    /// Says so if a coordinator is unreachable because its Slurm job has ended during the command.
+    pub(crate) fn explain_failure(&self, failure: Failure) -> Failure {
+        let is_unreachable = failure.code() == Some(ErrorCode::NO_COORDINATOR) && !self.has_ended();
+        match self.found.as_ref().map(|found| &found.job.directory) {
+            Some(directory) if is_unreachable && !Endpoint::file_exists(&directory.path) => {
+                let message = format!("Slurm job {} has stopped", directory.key.job);
+                Failure::refused(ErrorCode::JOB_ENDED, message)
+            }
+            _ => failure,
+        }
+    }
+
     /// Says what the coordinator of a job, which knows nothing of Slurm, cannot say about its run.
     pub(crate) fn explain_run(&self) {
         let Some(found) = &self.found else { return };
@@ -88,6 +106,29 @@ impl Allocations {
             Some((directory, endpoint)) => Location::Own(directory, endpoint.into()),
             None => Location::Default,
         }))
+    }
+
+    /// Waits until the summaries of this process's job have every run as ended that has.
+    pub(crate) async fn wait_for_summaries(&self, global: &Global) -> Result<(), Failure> {
+        let Some((directory, endpoint)) = self.own()? else { return Ok(()) };
+        let global = Route::to(global, &directory, &endpoint).global;
+        let waiting = async |client: &Client| {
+            let mut ended =
+                runs::list(client, &global, Filter { name: None, max_ended: Some(1) }).await?;
+            ended.retain(|run| run.job.is_some() && run.record.ended_ms.is_some());
+            for _ in 0..SUMMARY_CHECKS {
+                let stored =
+                    directory.summaries()?.into_iter().flat_map(|summaries| summaries.runs);
+                let stored = Vec::from_iter(stored.filter(|run| !run.is_active()));
+                if ended.iter().all(|run| stored.iter().any(|it| it.summary.uid == run.record.uid))
+                {
+                    break;
+                }
+                tokio::time::sleep(SUMMARY_CHECK_INTERVAL).await;
+            }
+            Ok(())
+        };
+        ask_briefly(connect(&global)?, waiting).await.unwrap_or(Ok(()))
     }
 
     /// Finds the place of a name, or that of the last run.
