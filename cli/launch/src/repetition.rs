@@ -46,7 +46,7 @@ pub struct Repetition {
 }
 
 /// Builds the repetition. `has_own_environment` is whether the nodes see the run's
-/// [`own_environment`], and it is unchanged.
+/// [`own_environment`], and it is unchanged. Each pod gets the `annotations`.
 ///
 /// # Errors
 /// If options are invalid, or an input no longer exists.
@@ -54,6 +54,7 @@ pub fn build(
     record: &RunRecord,
     flags: &Program,
     has_own_environment: bool,
+    annotations: &[(&str, String)],
 ) -> Result<Repetition, Error> {
     let mut problems = Vec::new();
     let mut unrecorded = record.unrecorded.clone();
@@ -72,7 +73,8 @@ pub fn build(
 
     let installation =
         Installation::choose(record, flags, has_own_environment, &mut unrecorded, &mut problems);
-    let mut changes = Changes { record, variables, threads, installation, added, problems };
+    let mut changes =
+        Changes { record, variables, threads, installation, annotations, added, problems };
     let mut manifest = without_history(&record.manifest);
     manifest.set_annotation(REPEATS, record.name.as_str());
     if manifest["kind"] == "TrainJob" {
@@ -213,6 +215,7 @@ struct Changes<'r> {
     variables: BTreeMap<String, String>,
     threads: Option<u32>,
     installation: Installation,
+    annotations: &'r [(&'r str, String)],
     /// A template with the volumes and secrets of the options.
     added: Value,
     problems: Vec<String>,
@@ -278,6 +281,9 @@ impl Changes<'_> {
     fn protect_original(&self, template: &mut Value) {
         if matches!(self.record.code, Code::Stored(_)) {
             template.set_annotation(PROTECT_ORIGINAL, "true");
+        }
+        for (key, value) in self.annotations {
+            template.set_annotation(key, value.as_str());
         }
     }
 

@@ -121,3 +121,50 @@ fn a_private_tmp_names_what_it_hides_and_is_restored_only_for_a_program_that_res
         muster cp fit@1:private-tmp/worker-0/muster-named-output got; ls got";
     assert_eq!(shell(&project, copy).stdout, "2\n");
 }
+
+#[test]
+fn a_repetition_reads_the_data_behind_a_link_that_its_run_wrote_through() {
+    let project = Project::new("fit.sh", "echo $(ls out) $(cat out/data/rows); echo 1 >out/model");
+    shell(&project, "mkdir -p ../disk/data; echo rows >../disk/data/rows; ln -s ../disk out");
+    shell(&project, "muster run --no-install -- sh fit.sh; echo later | tee out/model >out/other");
+
+    let again = shell(&project, "muster run --from fit");
+    assert!(again.stdout.ends_with("data rows\n"), "{again:#?}");
+    assert!(again.stderr.contains("out has only what was there before fit@1"), "{again:#?}");
+    let models = "muster cp fit-repeat:out/model own; cat own out/model";
+    assert_eq!(shell(&project, models).stdout, "1\nlater\n");
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_repetition_overwrites_absolute_paths_of_its_run_only_if_they_are_shared() {
+    if !rustix::process::geteuid().is_root() || !has_programs(&["python3"]) {
+        return skip!(Machine, "only root can always mount");
+    }
+    let script = r#"
+import os, sys
+disk = sys.argv[1]
+print("found", *sorted(os.listdir(disk)), open(f"{disk}/rows").read())
+with open(f"{disk}/next", "w") as file:
+    file.write(os.environ["MUSTER_JOB"])
+os.rename(f"{disk}/next", f"{disk}/model")
+"#;
+    let project = Project::new("fit.py", script);
+    shell(&project, "mkdir ../disk; printf 7 >../disk/rows; ln -s rows ../disk/alias");
+    let disk = project.folder.join("../disk").canonicalize().unwrap();
+    let model = || fs::read_to_string(disk.join("model")).unwrap();
+    let disk = disk.display();
+    shell(&project, &format!("muster run --no-install -- python3 fit.py {disk}"));
+
+    for (run, name) in [("fit", "second"), ("second", "third")] {
+        let again = shell(&project, &format!("muster run --from {run} --name {name}"));
+        assert!(again.stdout.contains("found alias rows 7"), "{again:#?}");
+        assert_eq!(model(), "fit");
+        let own = format!("muster cp {name}:private-tmp/worker-0-outside{disk} ../{name}");
+        let own = shell(&project, &format!("{own}; cd ../{name}; ls; cat model"));
+        assert_eq!(own.stdout, format!("model\n{name}"));
+    }
+
+    shell(&project, &format!("muster run --from third --name sharing --share {disk}"));
+    assert_eq!(model(), "sharing");
+}

@@ -35,6 +35,7 @@ mod mounts;
 pub mod mpi;
 pub mod nccl_config;
 mod network;
+pub mod originals;
 mod output;
 mod ports;
 pub mod private_ports;
@@ -67,8 +68,9 @@ pub use curves::points::PointReader;
 pub use failure::Failure;
 pub use image::names_file_in;
 pub use mounts::{
-    can_get_files_back, gets_named_folders_back, has_own_tmp, is_shared as is_shared_file_system,
-    named_below, named_entries, own_home, own_project, own_tmp, own_var_tmp,
+    can_get_files_back, gets_named_folders_back, has_own_tmp, is_placeholder,
+    is_shared as is_shared_file_system, named_below, named_entries, own_home, own_outside,
+    own_project, own_tmp, own_var_tmp,
 };
 pub use network::{Network, NetworkError, PushedMetric};
 pub use probe::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT, last_line};

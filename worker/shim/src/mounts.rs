@@ -14,6 +14,7 @@ mod claims;
 mod gang_memory;
 mod gpus;
 mod image;
+mod outside;
 mod point;
 mod private;
 mod project;
@@ -47,13 +48,15 @@ use crate::record::{
 use crate::spawn::PidNamespace;
 pub(super) use gpus::{gang_gpus, number_cards};
 pub(super) use image::overlay;
+pub(super) use outside::Outside;
+pub use outside::is_placeholder;
 pub(super) use project::{Project, View};
 use relocation::Relocation;
 pub(super) use relocation::relocate;
 pub(super) use scratch::{Scratch, is_own_tmp, names_shared_memory};
 pub use scratch::{
     can_get_files_back, gets_named_folders_back, has_own_tmp, named_below, named_entries, own_home,
-    own_project, own_tmp, own_var_tmp,
+    own_outside, own_project, own_tmp, own_var_tmp,
 };
 use table::MountTable;
 use volumes::Volumes;
@@ -90,6 +93,7 @@ pub(super) struct Namespaces {
 #[derive(Debug, Default)]
 pub(super) struct CommonMounts {
     pub(super) scratch: Option<Scratch>,
+    pub(super) outside: Option<Outside>,
     pub(super) project: Option<Project>,
     pub(super) hosts: Option<HostsFile>,
     pub(super) files: Option<Folders>,
@@ -101,7 +105,11 @@ impl CommonMounts {
     fn need(&self) -> Need {
         let scratch = self.scratch.as_ref().map_or(Need::None, |scratch| scratch.need);
         let hosts = self.hosts.as_ref().map_or(Need::None, |hosts| hosts.need);
-        scratch.max(hosts).max(self.files.as_ref().map_or(Need::None, |files| files.need))
+        let outside = if self.outside.is_some() { Need::Required } else { Need::None };
+        scratch
+            .max(outside)
+            .max(hosts)
+            .max(self.files.as_ref().map_or(Need::None, |files| files.need))
     }
 
     /// Returns the paths to replace in a container that gets none of the mounts.
@@ -242,6 +250,9 @@ impl Namespaces {
                 let processes = (0..launch.containers.len()).filter(|index| is_mounted(*index));
                 namespaces.relocations.extend(processes.flat_map(|it| common.relocations(it)));
                 let reason = format!("the agent may not create mount namespaces ({error})");
+                namespaces
+                    .notices
+                    .extend(common.outside.iter().flat_map(|it| it.warnings(&reason)));
                 namespaces.hosts_error = common.hosts.as_ref().map(|_| reason.clone());
                 namespaces.files_error = common.files.as_ref().map(|_| reason);
             }
@@ -363,6 +374,10 @@ impl Namespaces {
             }
         }
 
+        if let Some(outside) = &common.outside {
+            self.notices.extend(outside.mount(&backing.join("outside")));
+        }
+
         let mut has_project = false;
         if let Some(project) = &common.project {
             match project.mount(&backing.join("project")) {
@@ -397,7 +412,7 @@ impl Namespaces {
             }
         }
 
-        has_scratch || has_project || self.has_hosts || self.has_files
+        has_scratch || common.outside.is_some() || has_project || self.has_hosts || self.has_files
     }
 
     /// Returns the mount namespace of a container, or `None` if it is the shim's.

@@ -41,11 +41,11 @@ fn a_directory_outside_has_only_the_outputs() {
 }
 
 #[test]
-fn a_repetition_names_the_links_that_it_leaves_empty() {
+fn a_repetition_names_the_links_that_it_replaces() {
     let Some(project) = project_after_run() else { return };
     let is_named = |options: &str| {
         let line = format!("run --from save --dry-run{options}");
-        muster(&project, &line).ok().stderr.contains("out starts empty")
+        muster(&project, &line).ok().stderr.contains("out has only what was there before")
     };
     assert!(is_named(""));
     assert!(!is_named(" --share out"));

@@ -264,6 +264,12 @@ pub fn own_project() -> PathBuf {
     [MOUNTS_DIR, SCRATCH_DIR, "project"].iter().collect()
 }
 
+/// Like [`own_var_tmp`], for what a repetition writes where its run has written outside the
+/// project, by absolute paths.
+pub fn own_outside() -> PathBuf {
+    [MOUNTS_DIR, SCRATCH_DIR, "outside"].iter().collect()
+}
+
 /// Like [`own_var_tmp`], for the copies of what a program has written to its home.
 pub fn own_home() -> PathBuf {
     [MOUNTS_DIR, SCRATCH_DIR, "home"].iter().collect()

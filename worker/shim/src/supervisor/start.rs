@@ -161,6 +161,7 @@ impl Supervisor {
 
         let common = CommonMounts {
             scratch: Some(Scratch::of(launch, directory)),
+            outside: mounts::Outside::of(launch, directory)?,
             project: Project::of(launch, directory),
             hosts: hosts::prepare(launch, directory, self.metrics_address)?,
             for_images: tools.into_iter().chain(folders).collect(),

@@ -1,24 +1,28 @@
 //! `muster run --from`: repeats a run from its record.
 
 mod inputs;
+mod shares;
+mod written;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Component, Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use muster_client::{Client, api};
 use muster_folders::outputs::START_LINK;
-use muster_folders::{Entry, EntryKind, List, Scan};
+use muster_folders::{List, Scan};
 use muster_launch::repetition::{self, Repetition};
 use muster_model::annotations::{FOLDER, JobOptions, RUN, WORKSPACE, Workspace};
-use muster_model::observation::Output;
 use muster_model::run_record::{Code, LeftOut, Python, RunRecord, SoftwareSource};
 use muster_model::{ErrorCode, MetaField, ObjectMeta, RELATIVE_TARGET, RunNumber};
 use muster_runs::configuration::initial_checkpoints;
 use muster_shim::installed::{SearchPath, python_at};
+use muster_state::{Feature, Level};
 use serde_json::Value;
 
+use self::shares::Shares;
+use self::written::Written;
 use super::args::Run;
 use super::existing::{Existing, delete_ended, job_with_name, jobs_of};
 use super::{Origin, argument_order, attachments, rerun, submit_and_follow};
@@ -34,7 +38,7 @@ use crate::files::Manifest;
 use crate::json::decode;
 use crate::output::{print_message, print_value, printable};
 use crate::resolve;
-use crate::target::Target;
+use crate::target::{Target, get_request};
 
 /// The options that apply to a repetition.
 const OPTIONS: &str = "from detach quiet verbose rm exit-code fetch output workspace share name \
@@ -46,10 +50,12 @@ pub(super) async fn run(global: &Global, args: &Run, run: &str) -> Result<ExitCo
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
     let Target { kind, name } = resolve::job(&client, global, Target::parse(run)).await?;
+    let job = client.get(get_request(&kind, &global.namespace, &name));
     let run = api::RunName { kind, namespace: global.namespace.clone(), name };
     let reply = client.run_record(run).await.map_err(explain_old_coordinator)?;
     let mut record: RunRecord = decode(&reply.json)?;
     check_record(&record)?;
+    let submitted_ms = job.await?.summary.map_or(0, |summary| summary.created_ms);
     let mut list = reply.list;
     if repetition::starts_below_root(&record) {
         list = reply.root_list;
@@ -60,11 +66,19 @@ pub(super) async fn run(global: &Global, args: &Run, run: &str) -> Result<ExitCo
     // If Muster has just started, wait for its node to join.
     nodes::of(&client).await?;
     let has_own_environment = has_own_environment(&client, global, &record).await?;
-    let mut repetition = repetition::build(&record, &args.program, has_own_environment)?;
-    let code = Box::pin(workspace(&client, global, args, &record, &list)).await?;
+    let list = List::decode(&list).map_err(|error| folder::not_sent(&error))?;
+    let mut written = Written::of(&record, &list, submitted_ms)?;
+    let share = &args.workspace.share;
+    let shares = Shares::resolve(&client, global, &record, &written.originals, share).await?;
+    written.originals.shared.extend(shares.targets);
+    let annotations = Vec::from_iter(written.annotation()?);
+    let mut repetition =
+        repetition::build(&record, &args.program, has_own_environment, &annotations)?;
+    let code = Box::pin(workspace(&client, global, &record, &list, &written, shares.links)).await?;
     annotate(&mut repetition.manifest, FOLDER, code);
     annotate(&mut repetition.manifest, WORKSPACE, Workspace::Private.to_string());
-    announce(&record, &repetition, &args.workspace.share);
+    announce(&record, &repetition, share, &written.link_names());
+    announce_outside(&client, &record, &written).await?;
 
     let Repetition { mut manifest, attachments, .. } = repetition;
     let explicit_name = args.program.name.as_deref();
@@ -171,49 +185,24 @@ async fn has_own_environment(
         && folder::is_shared(client, &global.namespace, &own).await?)
 }
 
-/// Returns the digest of the recorded code, with links to the paths of `--share`.
+/// Returns the digest of the recorded code, with the `links` to the paths of `--share`.
 async fn workspace(
     client: &Client,
     global: &Global,
-    args: &Run,
     record: &RunRecord,
-    list: &[u8],
+    list: &List,
+    written: &Written<'_>,
+    mut links: Vec<(PathBuf, PathBuf)>,
 ) -> Result<String, Failure> {
-    let share = &args.workspace.share;
-    let mut directory = PathBuf::from(&record.name);
-    let mut links = Vec::new();
-    if !share.is_empty() {
-        directory = std::env::current_dir()?;
-        if !folder::is_shared(client, &global.namespace, &directory).await? {
-            return Err(Failure::usage(format!(
-                "--share: not all nodes see {}; put the data on a volume (--volume)",
-                directory.display()
-            )));
-        }
-        let link = |path: &PathBuf| link(record, &directory, path);
-        links = share.iter().map(link).collect::<Result<_, _>>()?;
-    }
-
+    let directory =
+        if links.is_empty() { PathBuf::from(&record.name) } else { std::env::current_dir()? };
     check_initial_checkpoints(record, &links)?;
     if !record.left_out.directory.is_empty() {
         links.push((START_LINK.into(), record.left_out.directory.clone().into()));
     }
 
     // The coordinator has all files, so at most the list is sent.
-    let list = List::decode(list).map_err(|error| folder::not_sent(&error))?;
-    let emptied = written_links(&list, record);
-    for link in emptied.iter().filter(|it| links.iter().all(|(shared, _)| !it.starts_with(shared)))
-    {
-        let path = record.left_out.seen_from_directory(link);
-        print_message(printable(&format!(
-            "{0} starts empty, because {1} has written through this link; `--share {0}` gives the \
-             original. If the program names the link's target instead, it overwrites your files",
-            path.display(),
-            record.name
-        )));
-    }
-    let list = without_shared_paths(&list, record, emptied);
-    let scan = list.and_then(|list| Scan::with_links(&list, &links));
+    let scan = written.code(list, links).and_then(|(list, links)| Scan::with_links(&list, &links));
     let scan = Arc::new(scan.map_err(|error| folder::not_sent(&error))?);
     folder::send_record(client, &global.namespace, &scan, &directory).await
 }
@@ -241,100 +230,8 @@ fn check_initial_checkpoints(
     Ok(())
 }
 
-/// Removes the links through which a repetition would overwrite the results of later runs: those
-/// into the run's own directory, and the `written` ones. Virtual environments stay, because a
-/// script may activate one.
-fn without_shared_paths(
-    list: &List,
-    record: &RunRecord,
-    written: BTreeSet<PathBuf>,
-) -> Result<List, muster_folders::Error> {
-    let directory = record.root();
-    let mut entries = list.entries().to_vec();
-    entries.retain(|entry| match (&entry.kind, directory) {
-        (EntryKind::Link(target), Some(directory)) => {
-            let target = Path::new(target);
-            !target.starts_with(directory) || target.join("pyvenv.cfg").exists()
-        }
-        _ => true,
-    });
-
-    // An empty directory also covers the link at the project's absolute path.
-    for link in written {
-        entries.retain(|entry| entry.path != link);
-        for path in link.ancestors().filter(|path| path.file_name().is_some()) {
-            if entries.iter().all(|entry| entry.path != path) {
-                entries.push(Entry { path: path.to_owned(), kind: EntryKind::Directory });
-            }
-        }
-    }
-    List::new(entries)
-}
-
-/// Returns the paths in a run's code of the links that lead out of it, and through which it has
-/// written. The code of a run in place has no such links, so its directory is examined.
-fn written_links(list: &List, record: &RunRecord) -> BTreeSet<PathBuf> {
-    let mut links = BTreeSet::new();
-    let Some(root) = record.root() else { return links };
-    let leads_out = |path: &&Path| match list.get(path) {
-        Some(EntryKind::Link(target)) => {
-            !without_parent_steps(&root.join(path).with_file_name(target)).starts_with(root)
-        }
-        Some(_) => false,
-        None => root.join(path).is_symlink(),
-    };
-    for output in outputs_of(record).filter(|output| Path::new(&output.path).is_relative()) {
-        let path = Path::new(&record.left_out.directory).join(&output.path);
-        let directories = path.ancestors().skip(usize::from(output.files.is_none()));
-        let directories = directories.filter(|it| it.file_name().is_some());
-        links.extend(directories.filter(leads_out).last().map(Path::to_owned));
-    }
-    links
-}
-
-fn outputs_of(record: &RunRecord) -> impl Iterator<Item = &Output> {
-    record.observation.iter().flat_map(|seen| seen.outputs.iter().flatten())
-}
-
-/// Returns where a `path` of the `current` directory is in the code, and its absolute path.
-fn link(record: &RunRecord, current: &Path, path: &Path) -> Result<(PathBuf, PathBuf), Failure> {
-    // Outside the run's repository, the current directory stands for that of the run.
-    let mut place = Path::new(&record.left_out.directory);
-    if let Some(inside) = record.root().and_then(|root| current.strip_prefix(root).ok())
-        && place.file_name().is_some()
-    {
-        place = inside;
-    }
-
-    let target = without_parent_steps(&current.join(path));
-    let root = current.ancestors().nth(place.iter().count());
-    let steps_up = root.and_then(|root| current.strip_prefix(root).ok());
-    let relative = match target.strip_prefix(current) {
-        Ok(inside) => inside.file_name().map(|_| place.join(inside)),
-        Err(_) if steps_up == Some(place) && !current.starts_with(&target) => {
-            root.and_then(|root| target.strip_prefix(root).ok()).map(Path::to_owned)
-        }
-        Err(_) => None,
-    };
-    relative.zip(target.exists().then_some(target)).ok_or_else(|| {
-        let directory = current.display();
-        Failure::usage(format!("--share {}: {directory} has no such path", path.display()))
-    })
-}
-
-fn without_parent_steps(path: &Path) -> PathBuf {
-    let mut plain = PathBuf::new();
-    for part in path.components() {
-        if part == Component::ParentDir {
-            plain.pop();
-        } else {
-            plain.push(part);
-        }
-    }
-    plain
-}
-
-fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf]) {
+/// `linked` are the links that the run has written through.
+fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf], linked: &[PathBuf]) {
     print_message(format!("repeating {} in a private workspace", record.name));
     print_message(printable(&format!("environment: {}", repetition.environment)));
     let mut inputs = repetition.unrecorded.clone();
@@ -344,7 +241,7 @@ fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf]) {
     let mut left_out = record.left_out.clone();
     let mounted = record.mounts.keys().filter_map(|target| target.split_once(RELATIVE_TARGET));
     let mounted: Vec<PathBuf> = mounted.map(|(_, path)| path.into()).collect();
-    let provided = [&mounted, share].concat();
+    let provided = [&mounted, share, linked].concat();
     left_out.paths.retain(|path| {
         let path = record.left_out.seen_from_directory(path.as_ref());
         !provided.iter().any(|provided| path.starts_with(provided))
@@ -355,24 +252,36 @@ fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf]) {
     for input in inputs {
         print_message(printable(&format!("not recorded: {input}")));
     }
-    for warning in self::inputs::warnings(record, &mounted, share) {
+    for warning in self::inputs::warnings(record, &mounted, share, linked) {
         print_message(printable(&format!("warning: {warning}")));
     }
+}
 
-    let is_outside = |path: &&String| {
-        Path::new(path).is_absolute()
-            && record.root().is_none_or(|it| !Path::new(path).starts_with(it))
-    };
-    let outside = outputs_of(record).map(|output| &output.path).filter(is_outside);
-    let outside = Vec::from_iter(outside.cloned());
-    if !outside.is_empty() {
-        print_message(printable(&format!(
-            "warning: {} wrote {} outside its project; if the program names that by an absolute \
-             path, the repetition overwrites it",
-            record.name,
-            folder::first_names(&outside)
-        )));
+/// Says what becomes of the files that the run has written outside its project.
+async fn announce_outside(
+    client: &Client,
+    record: &RunRecord,
+    written: &Written<'_>,
+) -> Result<(), Failure> {
+    let paths = Vec::from_iter(written.originals.protected().map(|it| it.display().to_string()));
+    if paths.is_empty() {
+        return Ok(());
     }
+    let wrote =
+        format!("{} wrote {} outside its project", record.name, folder::first_names(&paths));
+    let is_old = |version: &str| !Level::of_version(version).supports(Feature::SharedOutputs);
+    let versions = nodes::versions(client).await?;
+    print_message(printable(&match versions.iter().find(|(_, version)| is_old(version)) {
+        Some((node, version)) => format!(
+            "warning: {wrote}; on {node}, which has version {version}, the repetition overwrites \
+             what the program names by an absolute path"
+        ),
+        None => format!(
+            "{wrote}; the repetition gets its own folders there, and only --share PATH lets it \
+             overwrite yours"
+        ),
+    }));
+    Ok(())
 }
 
 /// Creates the job. It replaces one of its name that has ended, and otherwise gets a number.

@@ -1,6 +1,6 @@
 //! Keeps what a program of `muster run` leaves in its private `/tmp`, or a manifest in its private
 //! `/var/tmp`, with the job's other files. The same goes for the [`named`] folders, and for what a
-//! repetition writes to the path of its original.
+//! repetition writes to the paths of its originals.
 //!
 //! The job's account controls the source, so it is read through descriptors and no link is
 //! followed. The agent creates every directory of the target itself, and adds files as hard links,
@@ -127,7 +127,14 @@ fn keep_all(data: &DataDirectory, launch: &Launch) -> Vec<String> {
         let taken = take(muster_shim::own_project(), &folder);
         report(&format!("its own view of {original}"), Some(&folder), taken);
     }
+    let folder = outside_folder(name);
+    let taken = take(muster_shim::own_outside(), &folder);
+    report("the repeated run's folders outside the project", Some(&folder), taken);
     notices
+}
+
+fn outside_folder(replica: &str) -> String {
+    format!("{replica}-outside")
 }
 
 fn project_folder(replica: &str) -> String {
@@ -194,7 +201,8 @@ impl Target {
         }
 
         // Empty files at the top are locks, or the mount points of the machine's files.
-        let is_placeholder = metadata.len() == 0 && inside == Path::new("");
+        let is_placeholder = metadata.len() == 0 && inside == Path::new("")
+            || muster_shim::is_placeholder(&metadata);
         if is_placeholder || !(metadata.is_file() || metadata.is_symlink()) {
             return Ok(());
         }

@@ -8,8 +8,13 @@ use muster_model::annotations::JobOptions;
 use muster_model::observation::Input;
 use muster_model::run_record::RunRecord;
 
-/// Returns a warning for each such file. `mounted` and `shared` are paths of the workspace.
-pub(super) fn warnings(record: &RunRecord, mounted: &[PathBuf], shared: &[PathBuf]) -> Vec<String> {
+/// Returns a warning for each such file. The lists have paths of the workspace.
+pub(super) fn warnings(
+    record: &RunRecord,
+    mounted: &[PathBuf],
+    shared: &[PathBuf],
+    linked: &[PathBuf],
+) -> Vec<String> {
     let run = &record.name;
     let directory = JobOptions::of(&record.manifest).submit_dir.map_or(Path::new(""), Path::new);
     let mut lacking = Vec::new();
@@ -23,7 +28,7 @@ pub(super) fn warnings(record: &RunRecord, mounted: &[PathBuf], shared: &[PathBu
             continue;
         }
         let is_shared = is_below(shared);
-        if path.is_relative() && !is_shared {
+        if path.is_relative() && !is_shared && !is_below(linked) {
             lacking.push(name.as_str());
         }
         // `--share` takes its paths from the current directory.
