@@ -48,7 +48,9 @@ if os.path.exists(f"{FOLDER}/settings"):
         "argparse",
         "click.core",
         "hydra.core.utils",
+        "lightning.pytorch.cli",
         "lightning.pytorch.strategies.strategy",
+        "pytorch_lightning.cli",
         "pytorch_lightning.strategies.strategy",
         "transformers.hf_argparser",
     )

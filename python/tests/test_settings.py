@@ -135,9 +135,9 @@ def write_configuration(replica):
     (folder / "model/large.yaml").write_text("lr: 0.2\nseed: ${seed}\n_target_: a.B")
 
 
-def test_hydra_gives_the_last_job_with_its_groups_and_overrides_and_resolves_nothing(replica):
+def test_hydra_gives_its_groups_and_overrides_and_resolves_nothing(replica):
     write_configuration(replica)
-    assert settings(replica, HYDRA, "-m model=small,large model.lr=0.7", KEY="secret") == {
+    assert settings(replica, HYDRA, "model=large model.lr=0.7", KEY="secret") == {
         "model.lr": 0.7,
         "model.seed": 7,
         "model._target_": "a.B",
@@ -146,6 +146,19 @@ def test_hydra_gives_the_last_job_with_its_groups_and_overrides_and_resolves_not
         "key": "${oc.env:KEY}",
         "loud": "${loud:}",
         "alias": "${key}",
+    }
+
+
+def test_a_multirun_gives_no_value_that_only_some_of_its_jobs_had(replica):
+    write_configuration(replica)
+    values = settings(replica, HYDRA, "-m model=small,large epochs=1,2")
+    assert {name: values[name] for name in values if "$" not in str(values[name])} == {
+        "model.lr": "varied: 0.1, 0.2",
+        "model.seed": 7,
+        "model.width": "varied: 8, unset",
+        "model._target_": "varied",
+        "seed": 7,
+        "epochs": "varied: 2, 4",
     }
 
 

@@ -6,13 +6,16 @@ use std::process::Command;
 use muster_tests::{Instance, Outcome, TeamCluster, environment_with};
 
 const REQUIREMENTS: &str = include_str!("../../xtask/scripts/requirements.txt");
+/// Lightning 2.6 does not work with version 5.
+const LIGHTNING_CLI_PARSER: &str = "jsonargparse[signatures]==4.55.0";
 
 /// Runs `python/tests/frameworks`, which needs no cluster but the environment of other tests.
 #[test]
 #[ignore = "verify: installs PyTorch and the libraries around it"]
 fn the_hooks_fit_the_real_frameworks() {
     let pytest = REQUIREMENTS.lines().find(|line| line.starts_with("pytest==")).unwrap();
-    let mut locate = Command::new(environment_with(pytest).join("bin/python"));
+    let tools = environment_with(&format!("{pytest},{LIGHTNING_CLI_PARSER}"));
+    let mut locate = Command::new(tools.join("bin/python"));
     locate.args(["-c", "import site; print(site.getsitepackages()[0])"]);
     let packages = Outcome::of(locate.output().unwrap()).ok().stdout;
 

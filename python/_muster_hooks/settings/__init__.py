@@ -11,6 +11,7 @@ import atexit
 import os
 
 from .. import load, report_failure
+from .sweep import Sweep
 from .values import flatten, within_limits
 
 TYPE_CHECKING = False
@@ -50,6 +51,7 @@ class _Process:
 
     pid = 0
     parses: dict[Hashable, Parse] = {}
+    earlier_jobs = Sweep()
     is_pending = False
     has_trained = False
     reports = 0
@@ -85,6 +87,19 @@ def note(key: Hashable, parse: Parse, *, has_only_defaults: bool = False) -> Non
         _report()
 
 
+def end_job(key: Hashable) -> None:
+    """Keeps all values of the job that has made this parse, if any, before the next one begins."""
+    if key in _Process.parses:
+        for parse in _Process.parses.values():
+            parse.finish()
+        _Process.earlier_jobs = _with_current_job()
+
+
+def _with_current_job() -> Sweep:
+    merged = {name: it for parse in _Process.parses.values() for name, it in parse.values.items()}
+    return _Process.earlier_jobs.with_job(merged)
+
+
 def note_step() -> None:
     if _Process.is_pending:
         guarded(_finish, has_trained=True)
@@ -101,8 +116,7 @@ def _finish(*, has_trained: bool) -> None:
 
 
 def _report() -> None:
-    merged = {name: it for parse in _Process.parses.values() for name, it in parse.values.items()}
-    values = within_limits(merged)
+    values = within_limits(_with_current_job().settings())
     report = {"values": values, "variables": _variables(values), "trained": _Process.has_trained}
     # This may repeat a report, because that of a child process may have replaced it.
     if values:

@@ -10,7 +10,7 @@ import functools
 import sys
 
 from ..observer.place import is_users
-from . import Parse, guarded, note
+from . import Parse, end_job, guarded, note
 from .values import fields_of
 
 TYPE_CHECKING = False
@@ -35,6 +35,8 @@ def attach(module: Any) -> None:
         _after(module.FlagValues, "__call__", _note_flags)
     elif library == "click":
         _after(module.Command, "parse_args", _note_click)
+    elif module.__name__.endswith(".cli"):
+        _after(module.LightningCLI, "parse_arguments", _note_lightning_cli)
     else:
         _after(module.Strategy, "connect", _note_lightning)
 
@@ -88,6 +90,7 @@ class _Argparse:
 def _note_hydra(_: Any, job: Any, name: str, config: Any) -> None:
     """Hydra keeps the object that it gives to the program, once for each job of a multirun."""
     if name == "cfg" and config is not None:
+        end_job("hydra")
         note("hydra", Parse(lambda: config))
 
 
@@ -129,6 +132,13 @@ def _note_lightning(_: Any, strategy: Any, model: Any) -> None:
     for key, owner in [("data", getattr(trainer, "datamodule", None)), ("model", model)]:
         if (hparams := getattr(owner, "_hparams", None)) is not None:
             note(("lightning", key), Parse(functools.partial(_same, hparams), owner))
+
+
+def _note_lightning_cli(_: Any, cli: Any, *__: Any, **___: Any) -> None:
+    """The options of a subcommand, such as `fit --model.lr`, are named without it."""
+    config = vars(cli.config)
+    own = config[config["subcommand"]] if "subcommand" in config else config
+    note(("lightning", "cli"), Parse(functools.partial(_same, own)))
 
 
 def _same(value: Any) -> Any:
