@@ -3,6 +3,7 @@
 mod across;
 mod code;
 mod job;
+mod parsed;
 mod pipeline;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::across::{ForeignRun, compare_across};
 pub use self::code::{CodeChanges, FileChange};
-use crate::settings::{self, Given, Source, parsed_option, setting_text};
+use crate::settings::{self, Given, Source};
 use crate::text::truncate_text;
 
 /// What differs between runs.
@@ -219,28 +220,12 @@ fn add_digests(all: &mut [Facts]) {
     }
 }
 
-/// Puts what the programs have parsed in the place of their options, if it is known for all runs.
-fn add_parsed_settings(all: &mut [Facts]) {
-    let parsed = all.iter().map(|run| run.settings.as_ref()?.given.parsed.clone());
-    let Some(parsed) = parsed.collect::<Option<Vec<_>>>() else { return };
-    for (run, parsed) in all.iter_mut().zip(parsed) {
-        run.values.retain(|((section, name), _)| {
-            *section != Section::Parameters || parsed_option(&parsed, name).is_none()
-        });
-        // An option stays if the program has put its value elsewhere.
-        let earlier = std::mem::take(&mut run.values);
-        for (name, value) in &parsed {
-            run.add(Section::Parameters, name, setting_text(value, false));
-        }
-        run.values.extend(earlier);
-    }
-}
-
 fn compare_facts(mut all: Vec<Facts>, store: Option<&Store>) -> Result<Comparison> {
     add_digests(&mut all);
     job::add_common_inputs(&mut all);
     job::clear_unused_images(&mut all);
-    add_parsed_settings(&mut all);
+    parsed::join_negations(&mut all);
+    parsed::add_settings(&mut all);
     let sources: Option<Vec<&Source>> = all.iter().map(|run| run.settings.as_ref()).collect();
     let settings = store.zip(sources).map(|(store, sources)| settings::differing(store, &sources));
     for (run, settings) in all.iter_mut().zip(settings.unwrap_or_default()) {

@@ -23,6 +23,7 @@ use muster_state::{Job, Owned, State};
 use parking_lot::Mutex;
 use serde_json::Value;
 
+pub(crate) use self::given::is_same_value;
 pub use self::given::{Given, covers, is_same_name, parsed_option, without_file_value};
 use crate::access::{readable_code, require_access};
 use crate::parameters;

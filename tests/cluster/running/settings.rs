@@ -71,6 +71,28 @@ fn the_list_the_description_and_the_comparison_have_what_argparse_gave() {
 }
 
 #[test]
+fn a_comparison_has_one_row_for_each_setting_also_if_a_run_is_not_recorded() {
+    let program = "import argparse; p = argparse.ArgumentParser()\n\
+        p.add_argument('--seed', default=1)\n\
+        p.add_argument('--aug', action=argparse.BooleanOptionalAction)\n\
+        p.add_argument('--top-p', type=float); p.parse_args()";
+    let project = Project::new("fit.py", program);
+    for (name, flag) in [("on", "--aug"), ("off", "--no-aug"), ("blind --no-record", "--no-aug")] {
+        let line = format!("run --no-install --name {name} -- python3 fit.py {flag} --top-p 5e-1");
+        muster(&project, &line);
+    }
+    let differences = |runs: &str| {
+        let comparison = muster(&project, &format!("diff {runs} -o json")).json();
+        let rows = comparison["different"].as_array().unwrap().iter();
+        let rows = rows.filter(|row| row["section"] == "Parameters");
+        json!(Vec::from_iter(rows.map(|row| [&row["name"], &row["values"]])))
+    };
+    let flag = json!(["aug", ["true", "false"]]);
+    assert_eq!(differences("on off"), json!([flag]));
+    assert_eq!(differences("on blind"), json!([flag, ["seed", ["1", "(unknown)"]]]));
+}
+
+#[test]
 #[ignore = "verify: needs Chromium"]
 fn the_page_filters_by_the_values_that_were_used() {
     let Some(browser) = Browser::start() else { return };

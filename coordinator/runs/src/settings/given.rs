@@ -78,7 +78,7 @@ pub fn without_file_value(text: &str) -> &str {
 }
 
 /// Ignores how numbers, switches and lists are spelled.
-fn is_same_value(left: &str, right: &str) -> bool {
+pub(crate) fn is_same_value(left: &str, right: &str) -> bool {
     let words = |text: &str| -> Vec<String> {
         let words = text.split(['[', ']', ',', ' ', '"']).filter(|word| !word.is_empty());
         let plain = |word: &str| match word.parse::<f64>() {
