@@ -1,15 +1,16 @@
 //! The call that marks a run, or gives it a note.
 
-use muster_apiserver::{Caller, audit, status_of, with_code};
+use muster_apiserver::{Caller, audit, status_of};
+use muster_model::AccessRole;
 use muster_model::run_summary::RunMark;
-use muster_model::{AccessRole, ErrorCode};
 use muster_proto::v1 as wire;
 use muster_runs::marks::{self, MAX_NOTE_CHARS};
 use muster_state::{Body, MarkRun};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::api::ApiContext;
 use super::apply::namespace;
+use super::run_records::deleted;
 
 pub(super) async fn change(
     context: &ApiContext,
@@ -28,7 +29,6 @@ pub(super) async fn change(
     }
 
     let (id, _) = context.find(&run.kind, &run.namespace, &run.name).await?;
-    let deleted = || with_code(Code::NotFound, ErrorCode::NOT_FOUND, "the job was deleted");
     let command = context.render(move |state| {
         let job = state.job(id)?;
         Some(MarkRun { key: job.key.clone(), uid: job.uid.clone(), is_marked, note })

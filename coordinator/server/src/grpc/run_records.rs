@@ -213,7 +213,7 @@ fn refusal(status: ApiStatus) -> Status {
     }
 }
 
-fn deleted() -> Status {
+pub(super) fn deleted() -> Status {
     with_code(Code::NotFound, ErrorCode::NOT_FOUND, "the job was deleted".to_owned())
 }
 

@@ -39,6 +39,18 @@ impl<'r> Names<'r> {
         }
     }
 
+    /// Adds the names of other rows.
+    pub(super) fn merge(&mut self, other: &Self) {
+        let both = [(&mut self.metrics, &other.metrics), (&mut self.parameters, &other.parameters)];
+        for (own, others) in both {
+            for (name, other) in others {
+                let found = own.entry(name).or_insert(Use { rows: 0, ..*other });
+                found.rows += other.rows;
+                found.varies |= other.varies || found.first_value != other.first_value;
+            }
+        }
+    }
+
     /// Returns up to `limit` metrics and as many parameters: those that vary, and that most rows
     /// have. A name that few rows have would make a column of gaps.
     pub(super) fn defaults(&self, limit: usize) -> Vec<Column<'r>> {

@@ -87,14 +87,10 @@ impl<'t> Table<'t> {
         let selected = order.sort(selected, self.now, |selected| selected.record);
 
         let expanded: BTreeSet<&str> = self.query.list("open").take(MAX_EXPANDED).collect();
+        let projects = names_by_project(&selected, &expanded);
         let mut names = Names::default();
-        for Selected { record, children } in &selected {
-            names.add(record);
-            if expanded.contains(record.id.as_str()) {
-                for child in children {
-                    names.add(child);
-                }
-            }
+        for project in projects.values() {
+            names.merge(project);
         }
 
         // The menu helps to correct a filter that selects nothing.
@@ -107,7 +103,7 @@ impl<'t> Table<'t> {
         let chosen_columns: Vec<String> = self.query.list("columns").map(unescape).collect();
         let mut columns = match self.query.get("columns") {
             Some(_) => chosen_columns.iter().filter_map(|text| Column::parse(text)).collect(),
-            None => self.defaults_of_projects(&selected, &expanded),
+            None => self.defaults_of_projects(&selected, projects),
         };
         columns.retain(|column| column.name().is_some());
         columns.truncate(MAX_COLUMNS);
@@ -153,19 +149,8 @@ impl<'t> Table<'t> {
     fn defaults_of_projects(
         &self,
         selected: &[Selected<'t>],
-        expanded: &BTreeSet<&str>,
+        mut projects: BTreeMap<&str, Names<'t>>,
     ) -> Vec<Column<'t>> {
-        let mut projects: BTreeMap<&str, Names<'t>> = BTreeMap::new();
-        for Selected { record, children } in selected {
-            let names = projects.entry(&record.directory).or_default();
-            names.add(record);
-            if expanded.contains(record.id.as_str()) {
-                for child in children {
-                    names.add(child);
-                }
-            }
-        }
-
         let (_, page) = page_of(self.query, selected);
         let mut columns = Vec::new();
         for names in page.iter().filter_map(|it| projects.remove(it.record.directory.as_str())) {
@@ -201,6 +186,24 @@ impl<'t> Table<'t> {
         }
         filter.matches(record).then(|| Selected { record, children: all.collect() })
     }
+}
+
+/// Collects the names in the visible rows of each project.
+fn names_by_project<'t>(
+    selected: &[Selected<'t>],
+    expanded: &BTreeSet<&str>,
+) -> BTreeMap<&'t str, Names<'t>> {
+    let mut projects: BTreeMap<&str, Names<'t>> = BTreeMap::new();
+    for Selected { record, children } in selected {
+        let names = projects.entry(&record.directory).or_default();
+        names.add(record);
+        if expanded.contains(record.id.as_str()) {
+            for child in children {
+                names.add(child);
+            }
+        }
+    }
+    projects
 }
 
 /// Reads an item of a list in which commas and percent signs are escaped.

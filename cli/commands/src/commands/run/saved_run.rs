@@ -1,5 +1,5 @@
-//! Starts a new job from the checkpoint folders of a run. The job writes to a folder of its own, and
-//! never changes them.
+//! Starts a new job from the checkpoint folders of a run. The job writes to a folder of its own,
+//! and never changes them.
 
 use std::collections::BTreeMap;
 use std::fs;

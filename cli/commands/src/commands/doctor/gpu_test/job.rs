@@ -225,7 +225,6 @@ impl<'a> Job<'a> {
         };
 
         let mut needs_kill = role == Role::Disturbed;
-        let mut may_deadlock = role == Role::Comparing;
         let mut deadlocked_at: Option<Instant> = None;
         loop {
             let summary = self.get().await?.summary.unwrap_or_default();
@@ -242,8 +241,11 @@ impl<'a> Job<'a> {
                 _ if deadlocked_at.is_some_and(|at| at.elapsed() >= FINDING_TIMEOUT) => {
                     return Ok(Ending::Stuck);
                 }
-                (_, Some(GangStage::Running)) if may_deadlock && self.is_waiting().await => {
-                    may_deadlock = false;
+                (_, Some(GangStage::Running))
+                    if role == Role::Comparing
+                        && deadlocked_at.is_none()
+                        && self.is_waiting().await =>
+                {
                     deadlocked_at = Some(Instant::now());
                     stage = "waiting for the finding about a deadlock";
                 }
