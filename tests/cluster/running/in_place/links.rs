@@ -69,8 +69,13 @@ fn a_run_names_the_caches_and_secrets_that_it_has_written_through_a_link() {
 #[test]
 fn a_copy_of_a_linked_directory_names_the_run_of_a_leftover_file() {
     let Some(project) = project_with_link() else { return };
-    run(&project, "", "python3 save.py first out/log out/best.pt");
-    run(&project, "", "python3 save.py second out/log");
-    let copied = muster(&project, "cp save@2:out ../copy").ok();
-    assert!(copied.stderr.contains("other runs: save@1 (out/best.pt)"), "{copied:#?}");
+    for (name, options) in [("shared", ""), ("private", "--workspace private")] {
+        let options = format!("--name {name} {options}");
+        run(&project, &options, "python3 save.py first out/log out/best.pt");
+        run(&project, &options, "python3 save.py second out/log");
+        let copied = muster(&project, &format!("cp {name}@2:out ../{name}")).ok();
+        let warning = format!("other runs: {name}@1 (out/best.pt)");
+        assert!(copied.stderr.contains(&warning), "{copied:#?}");
+        assert_eq!(fetch(&project, &format!("{name}@2:out/best.pt")), None);
+    }
 }

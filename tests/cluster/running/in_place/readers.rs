@@ -72,6 +72,11 @@ fn assert_readers_agree(path: &str, words: impl Fn(&Project, &str) -> String) {
         (item["outputsSize"] != 0).then_some(())
     });
 
+    let table = muster("disk --team default").stdout;
+    let cells = table.lines().take(2).map(|line| line.split_whitespace().nth(4).unwrap());
+    let cells = Vec::from_iter(cells);
+    assert!(cells[0] == "OUTPUTS" && cells[1] != "-", "{table}");
+
     let address = format!("job://fit@1/{path}");
     assert_eq!(mounted(&project, &address).unwrap(), "good");
     assert_eq!(mounted(&project, &format!("job://fit@2/{path}")).unwrap(), "bad");

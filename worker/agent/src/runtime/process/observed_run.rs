@@ -39,9 +39,9 @@ use self::copies::{Copies, Copying, Failed};
 use self::ledger::Ledger;
 pub(super) use self::locating::{Verdict, find_files, find_mounted, list_outputs};
 use self::outputs::{names_of, not_kept_warning};
-use self::places::{Places, are_nested, overlap};
+use self::places::{Places, are_nested, folder_of, overlap};
+use super::directory;
 use super::shared::{Key, Shared};
-use super::{directory, folder};
 use crate::runtime::contract::EventKind;
 
 /// A file system that hangs must not keep a replica from ending.
@@ -303,18 +303,17 @@ impl Run {
     ) -> io::Result<Option<Arc<Self>>> {
         let spec = &launch.spec;
         let rights = launch.isolation.as_ref().map(|it| it.confinement.clone());
-        let submitted = Path::new(spec.submit_dir.as_deref().unwrap_or_default());
-        let Ok(folder) = access_files(rights.as_ref(), || submitted.canonicalize())? else {
+        let workspace = Path::new(spec.submit_dir.as_deref().unwrap_or_default());
+        let options = spec.role.pod.options();
+        // The directory in the launch of a private run is its copy.
+        let copy = options.folder().map(|_| workspace);
+        let submitted = copy.and(options.original_folder()).map_or(workspace, Path::new);
+        let Ok(folder) = access_files(rights.as_ref(), || folder_of(submitted, copy))? else {
             return Ok(None);
         };
-        let options = spec.role.pod.options();
-        let mut copy = None;
-        if options.folder().is_some() {
-            copy = Some(folder::working_folder(&shared.data, &spec.job_uid, submitted)?.path);
-        }
         let (places, overlaid) = access_files(rights.as_ref(), || {
             let project = || muster_folders::repository_of(&folder).unwrap_or(&folder).to_owned();
-            (Places::find(&folder, copy.as_deref()), options.protects_original().then(project))
+            (Places::find(&folder, copy), options.protects_original().then(project))
         })?;
         let is_adopted = found.is_some();
 

@@ -14,7 +14,7 @@ use muster_privileges::access_files;
 use super::Shared;
 use super::copies::{KEPT_DIR, has_copy};
 use super::outputs::{Record, is_link_to};
-use super::places::{Places, resolve};
+use super::places::{Places, folder_of, resolve};
 use crate::runtime::StoppedRun;
 
 /// The list of a run's outputs. Its methods block, and run with the job's rights.
@@ -47,7 +47,9 @@ impl<'a> List<'a> {
         }
 
         let copy = run.folder.sent.is_some().then_some(run.folder.path.as_path());
-        let places = access_files(rights, || Places::find(&resolve(run.submitted), copy))?;
+        // The user may have deleted the folder.
+        let folder = || folder_of(run.submitted, copy).unwrap_or_else(|_| resolve(run.submitted));
+        let places = access_files(rights, || Places::find(&folder(), copy))?;
         Ok(Some(Self { shared, run, record, places, kept: logs.join(KEPT_DIR) }))
     }
 

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsStr;
-use std::fs;
 use std::io::ErrorKind::{NotFound, PermissionDenied};
 use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
 
 use muster_folders::{has_secret_name, is_daemon_data, is_home, is_project};
 use muster_outputs::Class;
@@ -22,7 +22,7 @@ const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 
 #[derive(Debug, Clone)]
 pub(super) struct Places {
-    /// The directory from which the run was submitted, without links.
+    /// See [`folder_of`].
     pub(super) folder: PathBuf,
     /// The copy of it in which a private run works.
     pub(super) copy: Option<PathBuf>,
@@ -150,6 +150,12 @@ impl Places {
             !(is_of_home(part) || !self.folder.starts_with(part) && is_excluded())
         })
     }
+}
+
+/// Returns the directory in which the names of a run's outputs start, without links. That is the
+/// one from which it was submitted, or its private `copy` if this node has no other.
+pub(super) fn folder_of(submitted: &Path, copy: Option<&Path>) -> io::Result<PathBuf> {
+    submitted.canonicalize().or_else(|error| copy.ok_or(error)?.canonicalize())
 }
 
 /// Whether a relative path that a run has opened for writing is one of its outputs. The hidden
