@@ -20,7 +20,6 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
-    # The packages need the glibc of the system that builds them, or a newer one.
     container: rust:1.95.0-bookworm
     env:
       RUSTUP_TOOLCHAIN: 1.95.0
