@@ -5,7 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use tempfile::TempDir;
@@ -66,6 +66,17 @@ impl SlurmSite {
         site.next_exit_code();
         fs::copy(script_path("slurm/count.py"), site.path("count.py")).expect("it is copied");
         Some(site)
+    }
+
+    /// Like [`Self::start`], for a site whose machines all have a Python environment.
+    ///
+    /// # Panics
+    /// Panics if the environment has no interpreter, or Slurm does not start.
+    pub fn with_environment(environment: &Path) -> Option<Self> {
+        let python = environment.join("bin/python").canonicalize().expect("an interpreter");
+        let installation = python.ancestors().nth(2).expect("it is in a folder named bin");
+        let [environment, installation] = [environment, installation].map(Path::to_string_lossy);
+        Self::start(&["--share", &environment, "--share", &installation])
     }
 
     fn next_exit_code(&self) -> i32 {

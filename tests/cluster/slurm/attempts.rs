@@ -162,12 +162,8 @@ fn an_unmodified_trainer_survives_time_limits_a_preemption_and_a_lost_node() {
     torchrun.args(["--standalone", "--nproc-per-node", "2", &script, "transformers"]);
     let expected = Outcome::of(torchrun.current_dir(&folder).output().unwrap()).ok().stdout;
 
-    let python = environment.join("bin/python").canonicalize().unwrap();
-    let installation = python.ancestors().nth(2).unwrap().to_str().unwrap();
-    let environment = environment.to_str().unwrap();
-    let Some(site) = SlurmSite::start(&["--share", environment, "--share", installation]) else {
-        return;
-    };
+    let Some(site) = SlurmSite::with_environment(&environment) else { return };
+    let environment = environment.display();
     std::fs::copy(script, site.path("train.py")).unwrap();
     site.sh("touch crawl").ok();
     let line = "muster run --nodes all --auto-resume --requeue -- python train.py transformers";
