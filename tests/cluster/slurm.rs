@@ -1,5 +1,6 @@
 //! `muster run` in the allocations of a real Slurm, as an ordinary user without a package index.
 
+mod across_jobs;
 mod attempts;
 mod login;
 mod resources;

@@ -45,6 +45,9 @@ pub struct Global {
     /// Whether `server` may belong to the login's cluster. Finding out can take a request.
     #[arg(skip)]
     pub(crate) is_login_cluster: Arc<OnceLock<bool>>,
+    /// Whether any command starts the data directory's daemon, and not only one that submits work.
+    #[arg(skip)]
+    pub(crate) starts_daemon: bool,
     /// The Slurm job whose daemons this command uses, and starts if necessary.
     #[arg(skip)]
     pub(crate) slurm: Option<Arc<crate::slurm::session::Session>>,

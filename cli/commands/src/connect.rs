@@ -24,6 +24,7 @@ use crate::known_members::{KnownMembers, with_reachable_members};
 use crate::last_member;
 use crate::login::{Login, user};
 use crate::output::print_message;
+use crate::slurm::default_daemon;
 
 /// Returns the data directory of a client.
 pub fn data_dir(global: &Global) -> Result<PathBuf, Failure> {
@@ -98,12 +99,12 @@ fn no_coordinator(data: &Path) -> Failure {
 }
 
 /// Returns the endpoint of the data directory's daemon, which is started if it has stopped by
-/// itself.
+/// itself, or if `global` asks for that.
 pub(crate) fn local_endpoint(global: &Global) -> Result<Option<Endpoint>, Failure> {
     let data = data_dir(global)?;
     // A daemon that starts removes the note, and one that stops leaves it, so it is read twice.
     let is_idle = || daemon::idle::is_recorded(&data);
-    if !is_idle() {
+    if !global.starts_daemon && !is_idle() {
         let endpoint = Endpoint::find_running(&data);
         if endpoint.is_some() || !is_idle() {
             return Ok(endpoint);
@@ -121,6 +122,7 @@ pub(crate) fn connect_or_start(global: &Global) -> Result<Client, Failure> {
 }
 
 fn find_or_start(global: &Global) -> Result<Endpoint, Failure> {
+    default_daemon::request_directory(global)?;
     let in_directory = |data: &Path| {
         // The daemon of another machine can be neither probed on loopback nor started.
         let is_local = host::require_local(data).is_ok();

@@ -31,6 +31,7 @@ use tokio::time::timeout;
 use crate::args::Global;
 use crate::exit::Failure;
 use crate::output::{Spinner, print_message};
+use crate::slurm::default_daemon::{self, StartPermit};
 
 /// A daemon that was started by a client stops after this time without work.
 const IDLE_TIMEOUT: &str = "15m";
@@ -305,6 +306,7 @@ pub fn background(global: &Global, data: &Path, arguments: &[String]) -> Result<
     };
     host::require_local(data)?;
     make_private(data).map_err(failed)?;
+    let _permit = StartPermit::acquire(global, data)?;
 
     let log_path = data.join("daemon.log");
     if fs::metadata(&log_path).is_ok_and(|log| log.len() > MAX_LOG_BYTES) {
@@ -322,6 +324,9 @@ pub fn background(global: &Global, data: &Path, arguments: &[String]) -> Result<
     command.args(["up", "--background", "--data-dir"]).arg(data).args(arguments);
     if let Some(filter) = &global.log {
         command.env("MUSTER_LOG", filter);
+    }
+    if arguments == IMPLICIT_ARGUMENTS && default_daemon::has_no_gpus(global) {
+        command.env("CUDA_VISIBLE_DEVICES", "");
     }
 
     command.stdin(Stdio::null()).stdout(writer).stderr(log);

@@ -1,6 +1,7 @@
 //! Runs in the allocation of a Slurm job, which has its own directory and daemons.
 
 pub(crate) mod choice;
+pub(crate) mod default_daemon;
 pub(crate) mod ledger;
 pub mod login;
 pub mod messages;

@@ -123,6 +123,14 @@ impl Attachments {
         !attachments.secrets.is_empty() || attachments.volumes.iter().any(is_stored)
     }
 
+    /// Returns the address that a valid `--volume` mounts, if it is one.
+    pub fn address_of(volume: &str) -> Option<String> {
+        match Volume::parse(&with_absolute_target(volume, Some(Path::new("/")))).ok()?.source {
+            Source::Address(address) => Some(address),
+            Source::NodePath(_) | Source::Claim(_) => None,
+        }
+    }
+
     /// Returns the names of the claims that are mounted.
     pub fn claims(&self) -> impl Iterator<Item = &str> {
         self.volumes.iter().filter_map(|volume| match &volume.source {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use muster_model::annotations::{
-    AFTER, INTERRUPTED, JobOptions, KEEP_SUSPENDED, METRICS_COLLECTOR, MOUNTS, PACKAGES,
+    AFTER, INHERITS, INTERRUPTED, JobOptions, KEEP_SUSPENDED, METRICS_COLLECTOR, MOUNTS, PACKAGES,
     PROTECT_ORIGINAL, RESUME, SUBMIT_DIR,
 };
 use muster_model::run_record::{Code, RunRecord, SoftwareSource, THREADS_VARIABLE, is_own_secret};
@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use self::software::Installation;
 pub use self::software::own_environment;
 use crate::attachments::Attachments;
+use crate::batch_script::BatchScript;
 use crate::error::Error;
 use crate::manifest::escape;
 use crate::options::Program;
@@ -46,7 +47,8 @@ pub struct Repetition {
 }
 
 /// Builds the repetition. `has_own_environment` is whether the nodes see the run's
-/// [`own_environment`], and it is unchanged. Each pod gets the `annotations`.
+/// [`own_environment`], and it is unchanged. Each pod gets the `annotations`. A run that has
+/// inherited the variables of a Slurm job's script gets those of `script` instead.
 ///
 /// # Errors
 /// If options are invalid, or an input no longer exists.
@@ -55,6 +57,7 @@ pub fn build(
     flags: &Program,
     has_own_environment: bool,
     annotations: &[(&str, String)],
+    script: Option<BatchScript<'_>>,
 ) -> Result<Repetition, Error> {
     let mut problems = Vec::new();
     let mut unrecorded = record.unrecorded.clone();
@@ -77,6 +80,15 @@ pub fn build(
         Changes { record, variables, threads, installation, annotations, added, problems };
     let mut manifest = without_history(&record.manifest);
     manifest.set_annotation(REPEATS, record.name.as_str());
+    if templates(&manifest).iter().any(|template| template.annotation(INHERITS).is_some()) {
+        unrecorded.push("the variables of its Slurm script".to_owned());
+        for_each_template(&mut manifest, &mut |template| {
+            template.remove_annotation(INHERITS);
+            if let Some(script) = script {
+                template.set_annotation(INHERITS, script.variables);
+            }
+        });
+    }
     if manifest["kind"] == "TrainJob" {
         changes.apply_to_train_job(&mut manifest["spec"]);
     } else {

@@ -8,7 +8,7 @@ use std::{fs, io};
 use muster_commands::slurm::messages::JOIN_TOKEN_FILE;
 use muster_coordinator::Overview;
 use muster_model::run_summary::RunPhase;
-use muster_slurm::{JobDirectory, JobRun, Summaries};
+use muster_slurm::{JobDirectory, JobRun, JobState, Queue, Summaries};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;
 
@@ -16,6 +16,9 @@ use tracing::warn;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The shortest time between two writes if only metrics have changed. The home is a shared disk.
 const METRICS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often the removal of a directory is tried, because other nodes may still write to it.
+const REMOVAL_ATTEMPTS: usize = 20;
 
 /// What the daemons create again when they start, in any of their data directories.
 const RECREATED: [&str; 13] = [
@@ -91,10 +94,17 @@ fn store(directory: &JobDirectory, summaries: &Summaries) {
 pub(super) fn finish(directory: &JobDirectory, overview: &Overview) {
     let stored = summarize(overview).and_then(|mut summaries| {
         summaries.interrupt();
-        directory.store_summaries(&summaries)
+        directory.store_summaries(&summaries)?;
+        Ok(summaries)
     });
-    if let Err(error) = stored {
-        warn!(%error, "the runs cannot be recorded for the login node");
+    match stored {
+        Ok(summaries) if summaries.runs.is_empty() => match remove_if_unused(directory) {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(error) => warn!(%error, "the directory of the job cannot be removed"),
+        },
+        Ok(_) => {}
+        Err(error) => warn!(%error, "the runs cannot be recorded for the login node"),
     }
 
     if let Err(error) = muster_coordinator::shrink(&directory.path) {
@@ -105,6 +115,34 @@ pub(super) fn finish(directory: &JobDirectory, overview: &Overview) {
     });
     if let Err(error) = trimmed {
         warn!(%error, "temporary files of the daemons cannot be removed");
+    }
+}
+
+/// Removes the directory of a job without runs, unless it has the files of a replaced run. Returns
+/// whether it did.
+fn remove_if_unused(directory: &JobDirectory) -> io::Result<bool> {
+    for namespace in muster_disk::entries(&directory.path.join("runs"))? {
+        if namespace.file_type()?.is_dir() {
+            let names = muster_disk::entries(&namespace.path())?;
+            if names.iter().any(|name| name.path().join("files").exists()) {
+                return Ok(false);
+            }
+        }
+    }
+    // During the grace time of a preemption, the script goes on, and its commands must find that
+    // the attempt is over. A later attempt needs nothing from a directory without runs.
+    let queue = Queue::of_user().map_err(io::Error::other)?;
+    if directory.key.task.is_none() && queue.state(directory.key.job) == JobState::Running {
+        return Ok(false);
+    }
+
+    let mut attempts = 1;
+    loop {
+        match fs::remove_dir_all(&directory.path) {
+            Err(_) if attempts < REMOVAL_ATTEMPTS => std::thread::park_timeout(CHECK_INTERVAL),
+            removed => return removed.map(|()| true),
+        }
+        attempts += 1;
     }
 }
 

@@ -351,7 +351,7 @@ fn run_with(global: &Global, command: Command, daemons: Daemons) -> Result<ExitC
         Command::Examples(args) => examples::run(&args),
         Command::ApiResources(output) => api_resources::run(output.output),
         Command::Version(output) => version::run(output.output),
-        Command::Run(args) => client(run::run(global, &args)),
+        Command::Run(mut args) => client(run::run(global, &mut args)),
         Command::Search(args) => client(search::run(global, *args)),
         Command::Serve(args) => client(serve::run(global, &args)),
         Command::Data(command) => client(data::run(global, command)),

@@ -15,7 +15,7 @@ use super::delete::args::Delete;
 use super::diff::{self, Diff};
 use super::get::{self, Get};
 use super::model::args::ModelCommand;
-use super::{Command, explain};
+use super::{Command, delete, explain};
 use crate::args::Global;
 use crate::connect::{Reconnect, connect, data_dir};
 use crate::exit::Failure;
@@ -54,6 +54,15 @@ pub(super) fn dispatch(
             if delete_from_ended(allocations, global, args)? {
                 return Ok(ExitCode::SUCCESS);
             }
+            if args.is_bulk()
+                && let Some(own) = allocations.here()?.open(global, Access::Control)?
+            {
+                // The script's runs are here, and all else is in the default directory.
+                let code = client(delete::run(&own.global, args))?;
+                if !login::has_default_coordinator(global)? {
+                    return Ok(code);
+                }
+            }
             route_deletion(allocations, global, args)?
         }
         Command::Logs(args) if args.job.is_none() => {
@@ -66,13 +75,17 @@ pub(super) fn dispatch(
             refuse_serving(allocations, global, &args.model)?;
             None
         }
+        // They choose their coordinator themselves.
+        Command::Run(_) | Command::Search(_) => return run(global, command),
         other => match names(other) {
             Some((words, access)) => client(allocations.route(global, words, access))?,
-            None => return run(global, command),
+            None => return run(&with_default(allocations, global)?, command),
         },
     };
 
-    let Some(route) = route else { return run(global, command).map_err(suggest_listing) };
+    let Some(route) = route else {
+        return run(&with_default(allocations, global)?, command).map_err(suggest_listing);
+    };
     match &mut command {
         Command::Describe(_) | Command::Explain(_) => route.explain_run(),
         Command::Logs(args) if route.has_ended() => args.follow = false,
@@ -88,6 +101,12 @@ pub(super) fn dispatch(
         }
         result => result,
     }
+}
+
+/// Returns the options for the default directory. Outside of Slurm, `muster run` leaves its daemon
+/// running for the script's next commands. In a job with its own daemons, those start it instead.
+fn with_default(allocations: &Allocations, global: &Global) -> Result<Global, Failure> {
+    Ok(Global { starts_daemon: allocations.here()?.directory().is_some(), ..global.clone() })
 }
 
 /// Waits briefly until the summaries of this process's Slurm job have the results that a command
@@ -120,6 +139,10 @@ fn names(command: &mut Command) -> Option<(Vec<Word<'_>>, Access)> {
         Command::Delete(args) => return Some((Word::targets(&mut args.jobs)?, Control)),
         Command::Wait(args) => return Some((Word::targets(&mut args.jobs)?, Read)),
         Command::Get(args) => return Some((names_in_list(args)?, Read)),
+        Command::Tensorboard(args) => {
+            let read = if args.source.contains(':') { Word::address } else { Word::target };
+            return Some((vec![read(&mut args.source)?], Control));
+        }
         Command::Web(super::Web { job: None, .. })
         | Command::Top(_)
         | Command::Status(_)

@@ -13,6 +13,7 @@ pub(super) mod known_names;
 mod mentions;
 mod node_files;
 mod notes;
+mod other_jobs;
 mod outdated;
 mod pty;
 mod refusals;
@@ -74,14 +75,17 @@ enum Origin<'r> {
     Record(&'r RunRecord),
 }
 
-pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure> {
+pub(super) async fn run(global: &Global, args: &mut Run) -> Result<ExitCode, Failure> {
     if let Some(directory) = &args.fetch {
         cp::check_destination(directory)?;
     }
 
+    let repeated = Box::pin(other_jobs::resolve(global, args)).await?;
+    let args = &*args;
     if let Some(run) = &args.from {
-        let global = &allocation::select(global, args, Work::Repetition(run))?;
-        return Box::pin(repeat::run(global, args, run)).await;
+        let work = other_jobs::work(args, repeated.as_ref());
+        let global = &allocation::select(global, args, work)?;
+        return Box::pin(repeat::run(global, args, run, repeated.as_ref())).await;
     }
 
     let manifests = args.manifests()?;

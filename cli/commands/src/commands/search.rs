@@ -85,5 +85,5 @@ pub(super) async fn run(global: &Global, command: SearchCommand) -> Result<ExitC
         ));
     }
 
-    Box::pin(super::run::run(global, &args)).await
+    Box::pin(super::run::run(global, &mut args)).await
 }

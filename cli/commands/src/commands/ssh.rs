@@ -200,6 +200,7 @@ mod tests {
     fn the_proxy_command_survives_ssh_and_the_shell() {
         let global = Global {
             slurm: None,
+            starts_daemon: false,
             server: None,
             token_file: None,
             data_dir: Some("/data/100% full".into()),

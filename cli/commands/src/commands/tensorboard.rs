@@ -32,7 +32,7 @@ pub(crate) struct Tensorboard {
     /// A job, or tensorboard/NAME for one that exists. PATH is the directory with the event files.
     /// [default: the job's working directory]
     #[arg(value_name = "JOB[:PATH]")]
-    source: String,
+    pub(super) source: String,
     /// The name of the Tensorboard. [default: the job's name]
     #[arg(long)]
     name: Option<String>,

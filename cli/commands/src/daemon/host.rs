@@ -96,7 +96,7 @@ fn other_host(data: &Path) -> Option<Host> {
 }
 
 /// Returns the name of the machine that last used a directory, if that is another one.
-pub(super) fn other_name(data: &Path) -> Option<String> {
+pub(crate) fn other_name(data: &Path) -> Option<String> {
     Some(other_host(data)?.name)
 }
 

@@ -8,15 +8,16 @@ use std::sync::Arc;
 use muster_kinds::parse_documents;
 use muster_launch::attachments::Attachments;
 use muster_launch::options::Program;
-use muster_model::{Dependency, ErrorCode, RunNumber};
+use muster_model::Dependency;
 use muster_slurm::{Allocation, JobDirectory};
 use serde_json::Value;
 
+use super::default_daemon;
 use super::ledger::Ledger;
 use super::session::Session;
 use crate::args::Global;
 use crate::connect::{active_login, data_dir, default_data_dir};
-use crate::daemon::{Endpoint, handover, host};
+use crate::daemon::{Endpoint, host};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::print_message;
@@ -54,21 +55,8 @@ pub(crate) enum Work<'a> {
 
 /// Returns the options with which a command reaches the daemons for its work.
 pub(crate) fn select(global: &Global, work: Work<'_>) -> Result<Global, Failure> {
-    if global.data_dir.is_some() || global.server.is_some() {
-        return Ok(global.clone());
-    }
-    let allocation = Allocation::of_process();
-    if matches!(allocation, Ok(None)) || active_login(global)?.is_some() {
-        return Ok(global.clone());
-    }
-    let allocation = allocation.map_err(|error| Failure::usage(error.to_string()))?;
-    let Some(allocation) = allocation else { return Ok(global.clone()) };
-
-    let directory = JobDirectory::of(&JobDirectory::root(&default_data_dir()?), &allocation);
-    let data = data_dir(global)?;
-    let daemon = host::require_local(&data).ok().and_then(|()| Endpoint::find_running(&data));
-    let own_job = Some(allocation.key.job);
-    let reason = if daemon.as_ref().is_some_and(|it| it.slurm_job == own_job && !it.is_implicit()) {
+    let Some((allocation, directory)) = allocation(global)? else { return Ok(global.clone()) };
+    let reason = if has_run_up(global, &allocation)? {
         Some("this job has run `muster up`")
     } else {
         work.need_for_default(&Ledger::read(&directory)?)
@@ -79,27 +67,50 @@ pub(crate) fn select(global: &Global, work: Work<'_>) -> Result<Global, Failure>
         let slurm = Some(Arc::new(Session::new(allocation, directory)));
         return Ok(Global { data_dir, slurm, ..global.clone() });
     };
-    if let Some(other) = daemon.and_then(|it| it.slurm_job).filter(|job| Some(*job) != own_job) {
-        let message = format!(
-            "{reason}, so it needs the daemon of {}, but that runs in the Slurm job {other}, and \
-             would use that job's CPUs and GPUs; wait for that job, or use another node",
-            data.display()
-        );
-        return Err(Failure::unreachable(ErrorCode::DAEMON_START_FAILED, message));
-    }
-    handover::request(&default_data_dir()?);
     print_message(format!(
         "warning: {reason}, so the run uses the default data directory: it runs only on this \
          machine, does not inherit the script's variables, and is neither saved before Slurm's \
          time limit nor continued after a requeue"
     ));
+    default_daemon::start_for_work(global)?;
     Ok(global.clone())
+}
+
+/// Returns the runs of the job's own daemons, if a command may use those.
+pub(crate) fn own_runs(global: &Global) -> Result<Option<Ledger>, Failure> {
+    match allocation(global)? {
+        Some((allocation, directory)) if !has_run_up(global, &allocation)? => {
+            Ok(Some(Ledger::read(&directory)?))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Returns the allocation of this process, unless the user has chosen a coordinator.
+fn allocation(global: &Global) -> Result<Option<(Allocation, JobDirectory)>, Failure> {
+    if global.data_dir.is_some() || global.server.is_some() {
+        return Ok(None);
+    }
+    let allocation = Allocation::of_process();
+    if matches!(allocation, Ok(None)) || active_login(global)?.is_some() {
+        return Ok(None);
+    }
+    let allocation = allocation.map_err(|error| Failure::usage(error.to_string()))?;
+    let Some(allocation) = allocation else { return Ok(None) };
+    let directory = JobDirectory::of(&JobDirectory::root(&default_data_dir()?), &allocation);
+    Ok(Some((allocation, directory)))
+}
+
+fn has_run_up(global: &Global, allocation: &Allocation) -> Result<bool, Failure> {
+    let data = data_dir(global)?;
+    let daemon = host::require_local(&data).ok().and_then(|()| Endpoint::find_running(&data));
+    Ok(daemon.is_some_and(|it| it.slurm_job == Some(allocation.key.job) && !it.is_implicit()))
 }
 
 impl Work<'_> {
     /// Says why the work needs the default data directory, if it does.
-    fn need_for_default(self, ledger: &Ledger) -> Option<&'static str> {
-        let is_own = |run: &str| ledger.has_job(RunNumber::split(run).0);
+    pub(crate) fn need_for_default(self, ledger: &Ledger) -> Option<&'static str> {
+        let is_own = |run: &str| ledger.has_run(run);
         match self {
             Self::Program(flags) if !flags.search.parameters.is_empty() => Some("this is a search"),
             Self::Program(flags) => {

@@ -68,8 +68,9 @@ impl Ledger {
         Ok((Self::read(&session.directory)?, lock))
     }
 
-    /// Whether a command has submitted a job of this name.
-    pub(crate) fn has_job(&self, name: &str) -> bool {
+    /// Whether a command has submitted a job of this name, which may have the number of a run.
+    pub(crate) fn has_run(&self, name: &str) -> bool {
+        let (name, _) = RunNumber::split(name);
         self.entries.iter().any(|entry| RunNumber::split(&entry.run).0 == name)
     }
 

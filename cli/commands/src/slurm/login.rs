@@ -11,8 +11,10 @@ mod jobs;
 mod names;
 pub mod reader;
 mod route;
+mod slurm_run;
 
 pub(crate) use self::deletion::delete;
 pub(crate) use self::jobs::Allocations;
 pub(crate) use self::names::Word;
-pub(crate) use self::route::{Access, Route, default_client};
+pub(crate) use self::route::{Access, Route, default_client, has_default_coordinator};
+pub(crate) use self::slurm_run::SlurmRun;

@@ -20,6 +20,7 @@ use crate::connect::connect_or_start;
 use crate::exit::Failure;
 use crate::files::{self, Manifest};
 use crate::output::line;
+use crate::slurm::default_daemon;
 
 /// Whether a manifest is a compiled pipeline.
 pub(crate) fn is_pipeline(manifest: &Manifest) -> bool {
@@ -35,6 +36,7 @@ pub(super) async fn run(global: &Global, args: &RunPipeline) -> Result<ExitCode,
     }
 
     let mut prepared = prepare(&manifest, &args.pipeline)?;
+    default_daemon::start_for_work(global)?;
     let client = connect(global).await?;
     Box::pin(dry_run::warn_about_queue(&client, global, &args.pipeline)).await?;
     Box::pin(code::attach(&client, global, &args.pipeline, Timing::Now, &mut prepared.spec))

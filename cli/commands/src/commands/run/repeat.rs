@@ -2,6 +2,7 @@
 
 mod inputs;
 mod shares;
+mod source;
 mod written;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use muster_state::{Feature, Level};
 use serde_json::Value;
 
 use self::shares::Shares;
+use self::source::Source;
 use self::written::Written;
 use super::args::Run;
 use super::existing::{Existing, delete_ended, job_with_name, jobs_of};
@@ -37,7 +39,7 @@ use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::json::decode;
 use crate::output::{print_message, print_value, printable};
-use crate::resolve;
+use crate::slurm::login::SlurmRun;
 use crate::target::{Target, get_request};
 
 /// The options that apply to a repetition.
@@ -45,17 +47,33 @@ const OPTIONS: &str = "from detach quiet verbose rm exit-code fetch output works
     env env-file secret volume packages no-install dry-run";
 const NAME_SUFFIX: &str = "-repeat";
 
-pub(super) async fn run(global: &Global, args: &Run, run: &str) -> Result<ExitCode, Failure> {
+/// Repeats `run`, which is `in_slurm_job` if the coordinator of `global` does not have it.
+pub(super) async fn run(
+    global: &Global,
+    args: &Run,
+    run: &str,
+    in_slurm_job: Option<&SlurmRun>,
+) -> Result<ExitCode, Failure> {
     check_options(args)?;
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
-    let Target { kind, name } = resolve::job(&client, global, Target::parse(run)).await?;
-    let job = client.get(get_request(&kind, &global.namespace, &name));
+    let source = match in_slurm_job {
+        Some(run) => Source::in_slurm_job(global, run)?,
+        None => Source::named(&client, global, run).await?,
+    };
+    let Target { kind, name } = source.job.clone();
+    let job = source.client.get(get_request(&kind, &global.namespace, &name));
     let run = api::RunName { kind, namespace: global.namespace.clone(), name };
-    let reply = client.run_record(run).await.map_err(explain_old_coordinator)?;
+    let reply = source.client.run_record(run).await.map_err(explain_old_coordinator)?;
     let mut record: RunRecord = decode(&reply.json)?;
     check_record(&record)?;
     let submitted_ms = job.await?.summary.map_or(0, |summary| summary.created_ms);
+    Box::pin(source.send_code(&client, global, &record)).await?;
+    let program = RunNumber::split(&record.name).0.trim_end_matches(NAME_SUFFIX).to_owned();
+    if let Some(run) = in_slurm_job {
+        // Its number means another run here.
+        record.name = run.label();
+    }
     let mut list = reply.list;
     if repetition::starts_below_root(&record) {
         list = reply.root_list;
@@ -72,8 +90,9 @@ pub(super) async fn run(global: &Global, args: &Run, run: &str) -> Result<ExitCo
     let shares = Shares::resolve(&client, global, &record, &written.originals, share).await?;
     written.originals.shared.extend(shares.targets);
     let annotations = Vec::from_iter(written.annotation()?);
+    let script = global.slurm.as_ref().map(|session| session.script());
     let mut repetition =
-        repetition::build(&record, &args.program, has_own_environment, &annotations)?;
+        repetition::build(&record, &args.program, has_own_environment, &annotations, script)?;
     let code = Box::pin(workspace(&client, global, &record, &list, &written, shares.links)).await?;
     annotate(&mut repetition.manifest, FOLDER, code);
     annotate(&mut repetition.manifest, WORKSPACE, Workspace::Private.to_string());
@@ -82,7 +101,6 @@ pub(super) async fn run(global: &Global, args: &Run, run: &str) -> Result<ExitCo
 
     let Repetition { mut manifest, attachments, .. } = repetition;
     let explicit_name = args.program.name.as_deref();
-    let program = RunNumber::split(&record.name).0.trim_end_matches(NAME_SUFFIX);
     let name = explicit_name.map_or_else(|| format!("{program:.40}{NAME_SUFFIX}"), str::to_owned);
     manifest.set_meta(MetaField::Name, name.as_str());
     if JobOptions::of(&manifest).run.is_some() {

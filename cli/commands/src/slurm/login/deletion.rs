@@ -11,6 +11,7 @@ use muster_slurm::{JobDirectory, JobState, Queue};
 
 use super::jobs::{Allocations, Found};
 use super::names::{Name, Word};
+use super::slurm_run::COPIES_FOLDER;
 use crate::args::Global;
 use crate::daemon::Endpoint;
 use crate::exit::Failure;
@@ -84,6 +85,8 @@ fn remove(found: &Found) -> io::Result<()> {
 }
 
 fn remove_files(directory: &JobDirectory, uid: &str) -> io::Result<()> {
+    let copies = directory.path.join(COPIES_FOLDER).join(uid);
+    muster_disk::optional(&copies, fs::remove_dir_all(&copies))?;
     for node in directory.existing_nodes()? {
         for folder in FOLDERS_OF_RUNS {
             let runs = muster_disk::entries(&node.join(AGENT_DIRECTORY).join(folder))?;

@@ -187,6 +187,18 @@ impl Allocations {
         Err(not_found(format!("{wanted} not found in namespace {namespace}; its job has {others}")))
     }
 
+    /// Finds `NAME` or `NAME@NUMBER` in the Slurm job of this process.
+    pub(super) fn in_own_job(&self, namespace: &str, name: &str) -> io::Result<Option<Found>> {
+        let Some(job) = muster_slurm::current_job() else { return Ok(None) };
+        let jobs = self.jobs(Some(JobKey { job, task: None }))?;
+        let runs = jobs.iter().flat_map(|job| job.runs(namespace).map(move |run| (job, run)));
+        let named = runs.filter(|(_, JobRun { summary, .. })| {
+            summary.name == name || summary.id().as_deref() == Some(name)
+        });
+        let newest = named.max_by_key(|(_, run)| run.summary.created_ms);
+        Ok(newest.map(|(job, run)| Found::of_run(job, run)))
+    }
+
     /// Finds the newest run of a name or of any name.
     pub(super) fn newest(&self, namespace: &str, name: Option<&Name>) -> io::Result<Option<Found>> {
         let jobs = self.jobs(None)?;

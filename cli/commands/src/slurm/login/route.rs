@@ -60,10 +60,34 @@ impl Route {
         let data_dir = Some(directory.path.clone());
         let server = Some(endpoint.grpc.clone());
         Self {
-            global: Global { data_dir, server, token_file: None, ..global.clone() },
+            global: Global { data_dir, server, token_file: None, slurm: None, ..global.clone() },
             found: None,
             reader: None,
         }
+    }
+
+    /// Returns the route to the coordinator of a run, or to a new reader.
+    pub(super) fn to_run(global: &Global, found: &Found, access: Access) -> Result<Self, Failure> {
+        let directory = &found.job.directory;
+        if let Some(endpoint) = running_coordinator(directory)? {
+            let route = Self::to(global, directory, &endpoint);
+            return Ok(Self { found: Some(found.clone()), ..route });
+        }
+        if access == Access::Control {
+            let label = found.label();
+            let message = format!(
+                "{label} has ended with Slurm job {}, and can only be read, as with `muster logs \
+                 {label}`",
+                directory.key.job
+            );
+            return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
+        }
+
+        let (reader, address) = Reader::serve(directory)?;
+        let data_dir = Some(address.data);
+        let server = Some(address.server);
+        let global = Global { data_dir, server, token_file: None, slurm: None, ..global.clone() };
+        Ok(Self { global, found: Some(found.clone()), reader: Some(reader) })
     }
 
     /// Whether the Slurm job no longer runs, so that its runs cannot change.
@@ -108,20 +132,23 @@ impl Allocations {
         }))
     }
 
-    /// Waits until the summaries of this process's job have every run as ended that has.
+    /// Waits until the summaries of this process's job have every run, and as ended if it has.
     pub(crate) async fn wait_for_summaries(&self, global: &Global) -> Result<(), Failure> {
         let Some((directory, endpoint)) = self.own()? else { return Ok(()) };
         let global = Route::to(global, &directory, &endpoint).global;
         let waiting = async |client: &Client| {
-            let mut ended =
+            let mut known =
                 runs::list(client, &global, Filter { name: None, max_ended: Some(1) }).await?;
-            ended.retain(|run| run.job.is_some() && run.record.ended_ms.is_some());
+            known.retain(|run| run.job.is_some());
             for _ in 0..SUMMARY_CHECKS {
                 let stored =
                     directory.summaries()?.into_iter().flat_map(|summaries| summaries.runs);
-                let stored = Vec::from_iter(stored.filter(|run| !run.is_active()));
-                if ended.iter().all(|run| stored.iter().any(|it| it.summary.uid == run.record.uid))
-                {
+                let stored = Vec::from_iter(stored);
+                let is_stored = |run: &runs::Run| {
+                    let same = stored.iter().find(|it| it.summary.uid == run.record.uid);
+                    same.is_some_and(|it| run.record.ended_ms.is_none() || !it.is_active())
+                };
+                if known.iter().all(is_stored) {
                     break;
                 }
                 tokio::time::sleep(SUMMARY_CHECK_INTERVAL).await;
@@ -248,33 +275,11 @@ impl Place {
     /// Returns the route to its coordinator or to a new reader, and `None` for the default
     /// directory.
     pub(crate) fn open(&self, global: &Global, access: Access) -> Result<Option<Route>, Failure> {
-        let found = match &self.0 {
-            Location::Default => return Ok(None),
-            Location::Own(directory, endpoint) => {
-                return Ok(Some(Route::to(global, directory, endpoint)));
-            }
-            Location::Found(found) => found,
-        };
-        let directory = &found.job.directory;
-        if let Some(endpoint) = running_coordinator(directory)? {
-            let route = Route::to(global, directory, &endpoint);
-            return Ok(Some(Route { found: Some((**found).clone()), ..route }));
+        match &self.0 {
+            Location::Default => Ok(None),
+            Location::Own(directory, endpoint) => Ok(Some(Route::to(global, directory, endpoint))),
+            Location::Found(found) => Route::to_run(global, found, access).map(Some),
         }
-        if access == Access::Control {
-            let label = found.label();
-            let message = format!(
-                "{label} has ended with Slurm job {}, and can only be read, as with `muster logs \
-                 {label}`",
-                directory.key.job
-            );
-            return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
-        }
-
-        let (reader, address) = Reader::serve(directory)?;
-        let data_dir = Some(address.data);
-        let server = Some(address.server);
-        let global = Global { data_dir, server, token_file: None, ..global.clone() };
-        Ok(Some(Route { global, found: Some((**found).clone()), reader: Some(reader) }))
     }
 }
 
@@ -316,7 +321,7 @@ async fn has_object(global: &Global, name: &str) -> Result<bool, Failure> {
     Ok(false)
 }
 
-fn has_default_coordinator(global: &Global) -> Result<bool, Failure> {
+pub(crate) fn has_default_coordinator(global: &Global) -> Result<bool, Failure> {
     Ok(data_dir(global)?.join("coordinator").exists())
 }
 
@@ -326,6 +331,10 @@ pub(crate) fn default_client(global: &Global) -> Result<Option<Client>, Failure>
         return Ok(None);
     }
     match connect(global) {
+        Err(failure) if failure.code() == Some(ErrorCode::DAEMON_START_FAILED) => {
+            print_message(format!("warning: runs outside of Slurm jobs are left out: {failure}"));
+            Ok(None)
+        }
         Err(failure) if failure.code() == Some(ErrorCode::NO_COORDINATOR) => {
             print_message("runs outside of Slurm jobs are left out until `muster up`");
             Ok(None)
@@ -335,7 +344,7 @@ pub(crate) fn default_client(global: &Global) -> Result<Option<Client>, Failure>
 }
 
 /// Whether the default directory has a newer run of the name, or another object with it.
-async fn is_superseded(
+pub(super) async fn is_superseded(
     global: &Global,
     name: Option<&Name>,
     found: &Found,
