@@ -21,6 +21,21 @@ impl DeleteOptions {
     pub(crate) const IMMEDIATE: Self = Self { orphan: false, grace_seconds: Some(0) };
 }
 
+/// An object that a bulk deletion has selected. It stays if it is marked.
+#[derive(Debug, Clone)]
+pub(crate) struct Selected {
+    pub(crate) object: api::Ref,
+    pub(crate) is_marked: bool,
+}
+
+impl Selected {
+    /// Returns the objects of a list.
+    pub(crate) fn all(list: api::ListReply) -> impl Iterator<Item = Self> {
+        let items = list.items.into_iter();
+        items.filter_map(|item| Some(Self { object: item.r#ref?, is_marked: item.is_marked }))
+    }
+}
+
 /// Deletes an object. The ranks of a job may still be stopping when this returns.
 pub(crate) async fn delete(
     client: &Client,

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::args::Delete;
 use crate::args::Global;
-use crate::cluster::deletion::{DeleteOptions, wait_until_gone};
+use crate::cluster::deletion::{DeleteOptions, Selected, wait_until_gone};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{Spinner, counted, line, print_message};
@@ -21,12 +21,6 @@ use crate::target::{Selection, is_job};
 
 /// How many deletions are requested at once. The coordinator commits them together.
 const MAX_IN_FLIGHT: usize = 64;
-
-/// An object that the filters match.
-struct Selected {
-    object: api::Ref,
-    is_marked: bool,
-}
 
 pub(super) async fn run(
     global: &Global,
@@ -179,10 +173,7 @@ async fn select(client: &Client, requests: &[api::ListRequest]) -> Result<Vec<Se
             return Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message));
         }
         // Built-in objects cannot be deleted.
-        let items = reply.items.into_iter();
-        let items =
-            items.filter_map(|it| Some(Selected { object: it.r#ref?, is_marked: it.is_marked }));
-        selected.extend(items.filter(|it| !it.object.uid.starts_with("shipped-")));
+        selected.extend(Selected::all(reply).filter(|it| !it.object.uid.starts_with("shipped-")));
     }
     Ok(selected)
 }

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::args::Prune;
 use crate::args::{Format, Global};
+use crate::cluster::deletion::Selected;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::jobs::outputs::{self, Outputs};
@@ -59,7 +60,7 @@ pub(super) async fn run(global: &Global, args: &Prune) -> Result<ExitCode, Failu
     let format = args.output.output;
     let is_text = !matches!(format, Format::Json | Format::Yaml);
     let mounted = &mounted_jobs(client, global, args).await?;
-    let pruning = selected.into_iter().map(|(job, is_marked)| async move {
+    let pruning = selected.into_iter().map(|Selected { object: job, is_marked }| async move {
         if is_marked {
             return Ok((job, Pruned::kept(Outcome::Marked)));
         }
@@ -144,28 +145,25 @@ async fn mounted_jobs(
     Ok(mounted)
 }
 
-/// Returns the earlier runs that the options select, the oldest first, and whether each is marked.
-async fn select(
-    client: &Client,
-    global: &Global,
-    args: &Prune,
-) -> Result<Vec<(api::Ref, bool)>, Failure> {
+/// Returns the earlier runs that the options select, the oldest first.
+async fn select(client: &Client, global: &Global, args: &Prune) -> Result<Vec<Selected>, Failure> {
     let mut request = api::ListRequest { refs_only: true, ..list_request(global, args) };
     let all = earlier_runs(client, request.clone()).await?;
     request.ended_ms_ago = args.older_than.map(|age| Millis::from(age).0);
     let old = earlier_runs(client, request).await?;
-    let old: BTreeSet<&str> = old.iter().map(|(job, _)| job.uid.as_str()).collect();
+    let old: BTreeSet<&str> = old.iter().map(|run| run.object.uid.as_str()).collect();
 
     let mut seen: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     let mut selected = Vec::new();
-    for (job, is_marked) in all.iter().rev() {
+    for run in all.iter().rev() {
+        let job = &run.object;
         let (name, _) = RunNumber::split(&job.name);
         let position = seen.entry((&job.namespace, name)).or_default();
         *position += 1;
 
         let is_named = args.names.is_empty() || args.names.iter().any(|it| it.as_str() == name);
         if is_named && *position > args.keep && old.contains(job.uid.as_str()) {
-            selected.push((job.clone(), *is_marked));
+            selected.push(run.clone());
         }
     }
     selected.reverse();
@@ -175,10 +173,9 @@ async fn select(
 async fn earlier_runs(
     client: &Client,
     request: api::ListRequest,
-) -> Result<Vec<(api::Ref, bool)>, Failure> {
-    let items = client.list(request).await?.items.into_iter();
-    let jobs = items.filter_map(|item| Some((item.r#ref?, item.is_marked)));
-    Ok(jobs.filter(|(job, _)| runs::is_earlier_run(job)).collect())
+) -> Result<Vec<Selected>, Failure> {
+    let jobs = Selected::all(client.list(request).await?);
+    Ok(jobs.filter(|job| runs::is_earlier_run(&job.object)).collect())
 }
 
 /// Names the files of which a run's node has copies, and returns those that have no other. They do
