@@ -109,7 +109,7 @@ impl Bench {
 fn main() {
     println!("{}", describe_machine());
     let environment = environment_with(TeamCluster::PACKAGES);
-    let Some(site) = SlurmSite::with_environment(&environment) else { return };
+    let Some(site) = SlurmSite::with_environment(&environment, &[]) else { return };
     let mut copy = std::process::Command::new("cp");
     copy.args(["-r", "scripts/hello.py", "scripts/recovery_ddp.py", "../python"]);
     muster_benches::timed(copy.arg(site.path(".")).current_dir(BENCHES));

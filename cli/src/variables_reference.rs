@@ -244,6 +244,7 @@ const SECTIONS: [Section; 5] = [
             ("MUSTER_RSH_FOLLOW", "Makes `muster rsh` start in the counterpart of its directory"),
             ("MUSTER_RSH_WATCH", "Where `muster rsh` reports the failure of a daemon"),
             ("MUSTER_ENVIRONMENT_DIR", "In an MPI job: the directory of the replica's environment"),
+            ("MUSTER_INHERITED_", "The prefix under which a shim gets a Slurm script's variables"),
             (
                 "MUSTER_RECORD_SOCKET",
                 "On Kubernetes: the socket through which rank 0 stores the commit record for its \

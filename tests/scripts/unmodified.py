@@ -48,7 +48,7 @@ def reach(fold, event, step):
         time.sleep(2)
     if event == "step" and os.path.exists("crawl"):
         print(f"crawls in attempt {os.environ.get('SLURM_RESTART_COUNT', '0')}", flush=True)
-        time.sleep(6)
+        time.sleep(4)
 
 
 def data(fold):
@@ -111,7 +111,7 @@ def train_transformers(fold):
         save_total_limit=2,
         load_best_model_at_end=True,
         ddp_find_unused_parameters=False,
-        use_cpu=True,
+        use_cpu="SIMGPU_CARDS" not in os.environ,
         disable_tqdm=True,
         report_to="none",
     )

@@ -39,6 +39,10 @@ impl SlurmSite {
             crate::skip!(Machine, "needs root");
             return None;
         }
+        if !Path::new("/sys/fs/cgroup/freezer/tasks").exists() {
+            crate::skip!(Machine, "needs cgroup v1, with which Slurm 22.05 tracks processes");
+            return None;
+        }
         if !has_programs(&["slurmctld", "slurmd", "sbatch", "munged", "bindfs", "ip"]) {
             return None;
         }
@@ -68,15 +72,16 @@ impl SlurmSite {
         Some(site)
     }
 
-    /// Like [`Self::start`], for a site whose machines all have a Python environment.
+    /// Like [`Self::start`], for a site whose machines all have a Python environment and `folders`.
     ///
     /// # Panics
     /// Panics if the environment has no interpreter, or Slurm does not start.
-    pub fn with_environment(environment: &Path) -> Option<Self> {
+    pub fn with_environment(environment: &Path, folders: &[&Path]) -> Option<Self> {
         let python = environment.join("bin/python").canonicalize().expect("an interpreter");
         let installation = python.ancestors().nth(2).expect("it is in a folder named bin");
-        let [environment, installation] = [environment, installation].map(Path::to_string_lossy);
-        Self::start(&["--share", &environment, "--share", &installation])
+        let shared = [&[environment, installation], folders].concat();
+        let options = shared.iter().flat_map(|it| ["--share", it.to_str().expect("a UTF-8 path")]);
+        Self::start(&options.collect::<Vec<_>>())
     }
 
     fn next_exit_code(&self) -> i32 {
@@ -146,6 +151,25 @@ impl SlurmSite {
         let before = self.steps(tag).len();
         until(&format!("{tag} steps"), || (self.steps(tag).len() > before + 2).then_some(()));
         starts
+    }
+
+    /// Waits until the coordinator knows of a step of the newest run of this name, since its
+    /// latest start. Only then is it saved when it is stopped.
+    pub fn wait_until_it_can_save(&self, run: &str) {
+        until(&format!("the coordinator knows that {run} steps"), || {
+            let listing = self.sh(&format!("muster checkpoints list {run} -o json"));
+            let listing = (listing.code == 0).then(|| listing.json())?;
+            let last = listing["generations"].as_array()?.last()?.clone();
+            (last["end"].is_null() && last["lastStep"].is_u64()).then_some(())
+        });
+        self.sh(&format!("muster wait --for phase=Running {run}")).ok();
+    }
+
+    /// Waits until the user has no process of Muster on a machine.
+    pub fn wait_until_clean(&self, machine: &str) {
+        until(&format!("Muster has left {machine}"), || {
+            (!self.sh(&format!("site ps {machine}")).stdout.contains("muster")).then_some(())
+        });
     }
 
     /// Returns the steps that `count.py TAG` has made, in order.

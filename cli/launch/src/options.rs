@@ -83,7 +83,8 @@ pub struct Program {
     #[arg(long, value_name = "FILE")]
     pub env_file: Vec<PathBuf>,
     /// Which environment variables to forward to the program. Secrets and machine-specific
-    /// variables are not forwarded. [default: training; in a Slurm job, the script's variables]
+    /// variables are not forwarded. Without it, a Slurm job's script passes on all of its own.
+    /// [default: training]
     #[arg(long, value_enum, ignore_case = true, value_name = "WHICH")]
     pub export: Option<Export>,
     /// An environment variable, such as HF_TOKEN, to forward in a Secret that is deleted with the

@@ -262,8 +262,7 @@ fn parse_node_range(text: &str, problems: &mut Vec<String>) -> RangeInclusive<u3
     match (min.parse(), max.parse()) {
         (Ok(min @ 1..), Ok(max @ ..=MAX_COUNT)) if min <= max => min..=max,
         _ => {
-            let note =
-                if text == "all" { "; all is for the allocation of a Slurm job" } else { "" };
+            let note = if text == "all" { "; all needs a real run in a Slurm job" } else { "" };
             problems.push(format!(
                 "--nodes {text}: write a number from 1 to {MAX_COUNT}, or a range such as 2:8{note}"
             ));

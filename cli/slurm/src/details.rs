@@ -25,6 +25,8 @@ pub struct JobDetails {
     pub end: Option<u64>,
     /// Whether it is a batch job without `--no-requeue`.
     pub may_requeue: bool,
+    /// Whether Slurm is cancelling, preempting or requeueing it.
+    pub is_being_stopped: bool,
     pub gpus: GpusPerNode,
     /// The files to which Slurm writes the script's output.
     pub output_files: BTreeSet<PathBuf>,
@@ -71,6 +73,8 @@ impl JobDetails {
             start: start.ok_or(unreadable("StartTime"))?,
             end,
             may_requeue: field("Requeue") == Some("1") && field("BatchFlag") != Some("0"),
+            is_being_stopped: field("JobState") != Some("RUNNING")
+                || field("PreemptTime").is_some_and(|time| time != "None"),
             gpus: if fewest == most {
                 GpusPerNode::Equal(most)
             } else {
@@ -102,6 +106,8 @@ mod tests {
     use super::*;
 
     const JOB: &str = "JobId=1 JobName=StartTime=1 Requeue=0
+   JobState=RUNNING Reason=None
+   PreemptEligibleTime=1000 PreemptTime=None
    Requeue=1 Restarts=0 BatchFlag=1 Reboot=0 ExitCode=0:0
    RunTime=00:00:00 TimeLimit=00:05:00 TimeMin=N/A
    StartTime=1000 EndTime=1300 Deadline=N/A
@@ -117,11 +123,14 @@ mod tests {
             start: 1000,
             end: Some(1300),
             may_requeue: true,
+            is_being_stopped: false,
             gpus: GpusPerNode::Equal(2),
             output_files: BTreeSet::from(["/home/a b/slurm-1.out".into()]),
         };
         assert_eq!(JobDetails::parse(JOB).unwrap(), expected);
 
+        let preempted = JOB.replace("PreemptTime=None", "PreemptTime=1100");
+        assert!(JobDetails::parse(&preempted).unwrap().is_being_stopped);
         let unlimited = JOB.replace("00:05:00", "UNLIMITED").replace("1300", "Unknown");
         assert_eq!(JobDetails::parse(&unlimited).unwrap().end, None);
         let unequal = format!("{JOB}     Nodes=n3 CPU_IDs=0 Mem=1 GRES=");

@@ -17,7 +17,7 @@ use muster_coordinator::{Config, Coordinator, SMALL_SEGMENT_BYTES};
 use muster_model::AllocationEnd;
 use muster_service::{Readiness, Signals, Supervisor};
 use muster_slurm::{Allocation, Attempt, Stage, step};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::directory::{finish, keep_summaries};
 use super::{Task, report};
@@ -77,8 +77,11 @@ pub(super) async fn run(task: &Task, mut signals: Signals) -> Result<ExitCode, F
             never = watchdog.run(&client, &task.time_limit) => match never {},
             signal = signals.next() => info!(signal, "saving the runs"),
         }
+        // A full home must not prevent a save to another disk.
+        if let Err(error) = directory.record(&Attempt { stage: Stage::Terminated, ..attempt }) {
+            warn!(%error, "the script's next command may not learn that the job is ending");
+        }
         let had_runs = stop::suspend_all(&client, AllocationEnd::Terminated).await?;
-        directory.record(&Attempt { stage: Stage::Terminated, ..attempt })?;
         stop::wait_until_saved(&client).await?;
         if had_runs {
             tokio::time::sleep(FAREWELL_DELAY).await;

@@ -1,8 +1,13 @@
 //! A training that outlives the attempts of its Slurm job.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
-use muster_tests::{Outcome, SlurmSite, TeamCluster, environment_with, script_path, until};
+use muster_tests::{
+    Outcome, SlurmSite, TeamCluster, TorchOnGpus, environment_with, has_programs, script_path,
+    until,
+};
 
 use super::contains;
 
@@ -35,6 +40,7 @@ fn a_requeued_job_saves_its_training_and_continues_it() {
     contains(&starts[0], "rank=0 host=n1 first=1 ");
     contains(&starts[1], "rank=1 host=n2 first=1 ");
 
+    site.wait_until_it_can_save("count");
     site.sh(&format!("scontrol requeue {job}")).ok();
     site.wait_for_starts("train", 4);
 
@@ -43,7 +49,7 @@ fn a_requeued_job_saves_its_training_and_continues_it() {
     contains(&output, "continues with other values of STARTED;");
     assert_eq!(output.matches(&format!("this is count@s{job}, on n[1-2]")).count(), 2, "{output}");
     for node in ["n1", "n2"] {
-        assert_eq!(site.sh(&format!("site ps {node}")).stdout, "");
+        site.wait_until_clean(node);
     }
 }
 
@@ -51,7 +57,7 @@ fn a_requeued_job_saves_its_training_and_continues_it() {
 #[ignore = "long: waits for a time limit"]
 fn a_training_is_saved_before_the_time_limit_and_requeues_its_job() {
     let Some(site) = SlurmSite::start(&["--local-locks"]) else { return };
-    let job = site.submit("--nodes=2 --time=1", TRAIN);
+    let job = site.submit("--nodes=2 --time=2", TRAIN);
     site.wait_for_starts("train", 4);
 
     let output = finish(&site, &job);
@@ -83,6 +89,7 @@ fn a_preempted_script_does_not_go_on_in_its_grace_time() {
     let Some(site) = SlurmSite::start(&["--conf", partition]) else { return };
     let job = site.submit("--partition=grace --nodes=2 --exclusive", TRAIN);
     site.wait_for_starts("train", 2);
+    site.wait_until_it_can_save("count");
 
     site.submit("--partition=urgent --nodes=2 --exclusive", "true");
     site.wait_for_starts("train", 4);
@@ -100,6 +107,10 @@ fn each_command_of_a_script_continues_its_own_run() {
     site.wait_for_starts("first", 1);
     site.finish("first");
     site.wait_for_starts("train", 1);
+    until("the second run is listed", || {
+        site.sh("muster get runs").stdout.contains("@s1.2").then_some(())
+    });
+    site.wait_until_it_can_save("count");
 
     site.sh(&format!("scontrol requeue {job}")).ok();
     site.wait_for_starts("train", 2);
@@ -108,6 +119,33 @@ fn each_command_of_a_script_continues_its_own_run() {
     assert_no_step_is_repeated(&site, "train");
     // It has saved nothing, so it must not have started from the other's checkpoint.
     contains(site.read("first.starts").lines().nth(1).unwrap(), "first=1 ");
+}
+
+#[test]
+#[ignore = "long: starts Slurm"]
+fn a_loop_that_skips_finished_runs_does_not_continue_from_their_checkpoints() {
+    let Some(site) = SlurmSite::start(&[]) else { return };
+    let script = "for TAG in first train last; do
+            export TAG SAVE_EVERY=1; [ -e $TAG.done ] && continue
+            muster run --name loop --requeue -- sh -c 'exec python3 count.py $TAG' && touch $TAG.done
+        done; echo exit 0";
+    let job = site.submit("", script);
+    until("it has saved", || (site.sh("ls -d checkpoints/*/step-*").code == 0).then_some(()));
+    site.finish("first");
+    site.finish("last");
+    site.wait_for_starts("train", 1);
+    until("the second run is listed", || {
+        site.sh("muster get runs").stdout.contains("@s1.2").then_some(())
+    });
+    site.wait_until_it_can_save("loop");
+
+    // Slurm leaves the job running after this signal.
+    site.sh(&format!("scancel --signal=TERM {job}")).ok();
+    site.wait_for_starts("train", 2);
+
+    finish(&site, &job);
+    assert_no_step_is_repeated(&site, "train");
+    contains(&site.read("last.starts"), "first=1 ");
 }
 
 #[test]
@@ -153,7 +191,7 @@ fn results(output: &str) -> Vec<&str> {
 }
 
 #[test]
-#[ignore = "long: installs PyTorch, and waits for two time limits"]
+#[ignore = "long: installs PyTorch, and starts five times"]
 fn an_unmodified_trainer_survives_time_limits_a_preemption_and_a_lost_node() {
     let environment = environment_with(TeamCluster::PACKAGES);
     let script = script_path("unmodified.py");
@@ -162,22 +200,26 @@ fn an_unmodified_trainer_survives_time_limits_a_preemption_and_a_lost_node() {
     torchrun.args(["--standalone", "--nproc-per-node", "2", &script, "transformers"]);
     let expected = Outcome::of(torchrun.current_dir(&folder).output().unwrap()).ok().stdout;
 
-    let Some(site) = SlurmSite::with_environment(&environment) else { return };
+    let Some(site) = SlurmSite::with_environment(&environment, &[]) else { return };
     let environment = environment.display();
-    std::fs::copy(script, site.path("train.py")).unwrap();
+    fs::copy(script, site.path("train.py")).unwrap();
     site.sh("touch crawl").ok();
     let line = "muster run --nodes all --auto-resume --requeue -- python train.py transformers";
     let script =
         format!("export PATH={environment}/bin:$PATH OMP_NUM_THREADS=1\n{line}; echo exit $?");
-    let job = site.submit("--nodes=2 --exclusive --time=2", &script);
+    let job = site.submit("--nodes=2 --exclusive", &script);
     let wait_for_attempt = |number: u32| {
         let text = format!("crawls in attempt {number}");
         until(&text, || site.output(&job).contains(&text).then_some(()));
     };
 
-    for number in 0..=2 {
+    // The signal announces the time limit. A real one could pass while a busy machine imports.
+    for number in 0..2 {
         wait_for_attempt(number);
+        site.sh(&format!("scancel --signal=USR1 {job}")).ok();
     }
+    wait_for_attempt(2);
+    site.wait_until_it_can_save("train");
     site.submit("--partition=urgent --nodes=2 --exclusive", "true");
     wait_for_attempt(3);
     site.sh("site crash n1; rm crawl").ok();
@@ -192,4 +234,41 @@ fn an_unmodified_trainer_survives_time_limits_a_preemption_and_a_lost_node() {
     contains(&output, "exit 0");
     let found = results(&output);
     assert_eq!(found[found.len().saturating_sub(2)..], results(&expected), "{output}");
+}
+
+#[test]
+#[ignore = "long: installs PyTorch, and builds simulated GPUs"]
+fn an_unmodified_trainer_on_simulated_gpus_continues_after_a_requeue() {
+    if !has_programs(&["g++", "readelf"]) {
+        return;
+    }
+    let environment = environment_with(TeamCluster::PACKAGES);
+    let torch = TorchOnGpus::new(&environment.join("bin/python"), 2);
+    let variables = torch.variables("train");
+    let folders = [torch.gpus().path(), torch.libraries()];
+    fs::set_permissions(torch.gpus().path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let Some(site) = SlurmSite::with_environment(&environment, &folders) else { return };
+    fs::copy(script_path("unmodified.py"), site.path("train.py")).unwrap();
+    // The site's user cannot write the accounts.
+    let variables = variables.iter().filter(|(name, _)| *name != "SIMGPU_ACCOUNTS");
+    let variables: Vec<_> = variables.map(|(name, value)| format!("{name}={value}")).collect();
+    let export = format!("export PATH={}/bin:$PATH {}", environment.display(), variables.join(" "));
+
+    let line = "mkdir control; cd control
+        torchrun --standalone --nproc-per-node 2 ../train.py transformers";
+    let control = site.wait_for_end(&site.submit("--gres=gpu:2", &format!("{export}\n{line}")));
+    assert_eq!(results(&control).len(), 2, "{control}");
+
+    site.sh("rm -r control; touch crawl").ok();
+    let line = "muster run --auto-resume --requeue -- python train.py transformers; echo exit $?";
+    let job = site.submit("--gres=gpu:2 --exclusive", &format!("{export}\n{line}"));
+    until("it trains", || site.output(&job).contains("crawls in attempt 0").then_some(()));
+    site.sh(&format!("scancel --signal=USR1 {job}")).ok();
+    until("it requeues", || site.output(&job).contains("requeueing").then_some(()));
+    site.sh("rm crawl").ok();
+
+    let output = site.wait_for_end(&job);
+    contains(&output, "before Slurm's time limit");
+    contains(&output, "exit 0");
+    assert_eq!(results(&output), results(&control), "{output}");
 }

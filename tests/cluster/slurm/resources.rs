@@ -102,8 +102,7 @@ fn interactive_commands_run_in_their_allocation() {
 
     let tasks = site.sh("srun --ntasks=2 muster run -- hostname").ok();
     contains(&tasks.stderr, "srun runs this command 2 times");
-    site.wait_for_end("1");
-    assert!(!site.sh("site ps login").stdout.contains("muster"));
+    site.wait_until_clean("login");
 }
 
 #[test]

@@ -24,8 +24,8 @@ def append(suffix, *words):
 resume = muster.init(every=float(os.environ.get("SAVE_EVERY", "3600")))
 first = resume.step + 1 if resume else 1
 cpus = ",".join(map(str, sorted(os.sched_getaffinity(0))))
-append("starts", f"rank={rank} host={socket.gethostname()} first={first} cpus={cpus}")
 Path(f"{tag}.pid{rank}").write_text(str(os.getpid()))
+append("starts", f"rank={rank} host={socket.gethostname()} first={first} cpus={cpus}")
 for step in itertools.count(first):
     time.sleep(0.1)
     muster.step(step)

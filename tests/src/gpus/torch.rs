@@ -63,6 +63,11 @@ impl TorchOnGpus {
         &self.python
     }
 
+    /// Returns the folder of the libraries that torch loads.
+    pub fn libraries(&self) -> &Path {
+        &self.libraries
+    }
+
     /// Returns the variables that put a program on these GPUs. `run` names it for
     /// [`Self::accounts`].
     ///

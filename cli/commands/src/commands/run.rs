@@ -337,7 +337,7 @@ async fn submit_and_follow(
     let ended = follow(reconnect, &mut client, &jobs, args, interrupts.clone()).await?;
     let client = &client;
     if let Some(stop) = stop
-        && Box::pin(stop.handle(client, &jobs, &ended, args.requeue)).await?
+        && Box::pin(stop.handle(reconnect, client, &jobs, &ended, args.requeue)).await?
     {
         // The runs are unfinished, so nothing is fetched or deleted.
         report(&jobs, &ended, &vec![None; jobs.len()], args.output.output)?;

@@ -1,7 +1,9 @@
 //! The commands that a Slurm job's script has run, by which a later attempt finds their runs.
 //!
 //! A command continues only a run with exactly its program, folder and `--env`. The script's other
-//! variables may contain a date or a port, so they only decide among several such runs.
+//! variables may contain a date or a port, so they only decide among several such runs. They may
+//! also contain a learning rate, in a loop that skips finished runs. So a run that has ended is
+//! only continued if its variables are equal, or are known to change by themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -30,6 +32,8 @@ pub(crate) struct Entry {
     slot: usize,
     restarts: u32,
     variables: BTreeMap<String, String>,
+    /// The variables in spite of which the command has continued a run.
+    pub(crate) changed: Vec<String>,
     /// The run, such as `train@1`.
     pub(crate) run: String,
 }
@@ -74,6 +78,11 @@ impl Ledger {
         self.entries.iter().any(|entry| RunNumber::split(&entry.run).0 == name)
     }
 
+    /// Whether a variable has changed while a command stayed the same.
+    pub(crate) fn is_volatile(&self, name: &str) -> bool {
+        self.entries.iter().any(|entry| entry.changed.iter().any(|changed| changed == name))
+    }
+
     /// Returns the entry for a new command, without its run, and the one that it continues.
     pub(crate) fn next(&self, session: &Session, command: &str) -> (Entry, Option<&Entry>) {
         let digest = |text: &str, digits| Digest::of(text.as_bytes()).digits()[..digits].to_owned();
@@ -85,6 +94,7 @@ impl Ledger {
             variables: own
                 .map(|(name, value)| (name.clone(), digest(value, VALUE_DIGITS)))
                 .collect(),
+            changed: Vec::new(),
             run: String::new(),
         })
     }
@@ -117,8 +127,14 @@ mod tests {
             let (command, value) = line.split_once(' ').unwrap();
             let slot = ledger.entries.len();
             let variables = BTreeMap::from([("SEED".to_owned(), value.to_owned())]);
-            let new =
-                Entry { command: command.into(), slot, restarts, variables, run: String::new() };
+            let new = Entry {
+                command: command.into(),
+                slot,
+                restarts,
+                variables,
+                changed: Vec::new(),
+                run: String::new(),
+            };
             let (entry, earlier) = ledger.place(new);
             let run = earlier.map_or_else(|| format!("r{slot}"), |earlier| earlier.run.clone());
             runs.push(run.clone());

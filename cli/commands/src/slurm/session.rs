@@ -23,8 +23,8 @@ use crate::output::print_message;
 const INPUT_FILE: &str = "step.in";
 /// The file whose lock orders the commands of a script, which all run on one machine.
 pub(super) const LOCK_FILE: &str = "commands.lock";
-/// How long `srun` may take to end after the coordinator has.
-const END_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long a step may take to save its runs and end.
+const END_TIMEOUT: Duration = Duration::from_secs(600);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -76,7 +76,9 @@ impl Session {
         let _lock = self.lock(LOCK_FILE)?;
         let (endpoint, is_new) = match self.running_endpoint()? {
             Some(endpoint) => (endpoint, false),
-            None if self.is_terminated()? => return Err(self.wait_to_be_killed()),
+            None if self.has_got_sigterm()? && self.is_being_stopped() => {
+                return Err(self.wait_to_be_killed());
+            }
             None => (start::start(self)?, true),
         };
 
@@ -92,6 +94,11 @@ impl Session {
     pub(crate) fn announce_time_limit(&self) -> Result<(), Failure> {
         let _lock = self.lock(LOCK_FILE)?;
         self.send(&ToTasks::TimeLimit)
+    }
+
+    /// Whether Slurm is ending this attempt. It is, unless Slurm says otherwise.
+    pub(crate) fn is_being_stopped(&self) -> bool {
+        self.allocation.details().ok().is_none_or(|details| details.is_being_stopped)
     }
 
     /// Keeps the script from going on while Slurm stops the job. A script that ended by itself
@@ -149,7 +156,9 @@ impl Session {
         let mut has_reported = false;
         while let Some(input) = self.open_input()? {
             let endpoint = Endpoint::read(&self.directory.path);
-            if endpoint.as_ref().is_some_and(|it| accepts_connections(&it.grpc)) {
+            if !self.has_got_sigterm()?
+                && endpoint.as_ref().is_some_and(|it| accepts_connections(&it.grpc))
+            {
                 return Ok(endpoint);
             }
             if !std::mem::replace(&mut has_reported, true) {
@@ -167,14 +176,10 @@ impl Session {
         Ok(None)
     }
 
-    /// Whether Slurm has stopped the daemons of this attempt.
-    fn is_terminated(&self) -> Result<bool, Failure> {
+    /// Whether the daemons of this attempt have been told to stop.
+    fn has_got_sigterm(&self) -> Result<bool, Failure> {
         let Some(attempt) = self.directory.attempt()? else { return Ok(false) };
-        let is_own =
-            || start::is_own(&attempt, &self.allocation, self.allocation.details().ok().as_ref());
-        Ok(attempt.stage == Stage::Terminated
-            && attempt.restarts == self.allocation.restarts
-            && is_own())
+        Ok(attempt.stage == Stage::Terminated && attempt.restarts == self.allocation.restarts)
     }
 }
 

@@ -66,11 +66,7 @@ pub(super) fn start(session: &Session) -> Result<Endpoint, Failure> {
 }
 
 /// Whether a recorded attempt belongs to this job, and not to an earlier one with its id.
-pub(super) fn is_own(
-    recorded: &Attempt,
-    allocation: &Allocation,
-    details: Option<&JobDetails>,
-) -> bool {
+fn is_own(recorded: &Attempt, allocation: &Allocation, details: Option<&JobDetails>) -> bool {
     if recorded.restarts != allocation.restarts {
         return recorded.restarts < allocation.restarts;
     }
@@ -112,7 +108,9 @@ fn begin_attempt(session: &Session) -> Result<u32, Failure> {
                     recorded.host
                 )));
             }
-            stage = recorded.stage;
+            if recorded.stage != Stage::Starting {
+                stage = Stage::Running;
+            }
         }
         _ => {}
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use muster_client::{Client, JobPhases, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_model::AllocationEnd;
+use muster_runs::earlier::EarlierRun;
 use muster_slurm::step;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -15,7 +16,7 @@ use super::args::Run;
 use super::{attach_to_resumed, earlier_run, resume, submit_program};
 use crate::args::Global;
 use crate::cluster::recording::Recording;
-use crate::connect::ask_briefly;
+use crate::connect::{Reconnect, ask_briefly};
 use crate::exit::Failure;
 use crate::jobs::follow::Ended;
 use crate::jobs::{reopen, training};
@@ -47,8 +48,7 @@ pub(super) fn select(global: &Global, args: &Run, work: Work<'_>) -> Result<Glob
     }
     if args.detach {
         print_message(
-            "warning: the run ends with the Slurm job; leave out --detach, or end the script with \
-             `muster wait`",
+            "warning: the run ends with the Slurm job; without --detach, the script waits for it",
         );
     }
     Ok(global)
@@ -73,11 +73,12 @@ pub(super) async fn submit(
     let (mut entry, earlier) = ledger.next(session, &identity(global, args, &training));
     let attachments = training.attachments.clone();
     let continued = match earlier {
-        Some(earlier) => continue_run(client, global, args, &training, earlier, &entry).await?,
+        Some(earlier) => find_run(client, global, &ledger, earlier, &mut entry).await?,
         None => None,
     };
-    let jobs = match continued {
-        Some(jobs) => {
+    let jobs = match earlier.zip(continued) {
+        Some((earlier, run)) => {
+            let jobs = continue_run(client, global, args, training, &earlier.run, run).await?;
             attach_to_resumed(client, &jobs, &attachments, recording).await?;
             jobs
         }
@@ -101,15 +102,15 @@ fn identity(global: &Global, args: &Run, training: &TrainingSpec) -> String {
     serde_json::json!([place, &training.command, given, &flags.array, flags.ray]).to_string()
 }
 
-/// Returns `None` if the earlier run has left nothing to continue.
-async fn continue_run(
+/// Returns the run of an earlier entry if the `current` command continues it, and then notes there
+/// which variables have changed.
+async fn find_run(
     client: &Client,
     global: &Global,
-    args: &Run,
-    training: &TrainingSpec,
+    ledger: &Ledger,
     earlier: &Entry,
-    current: &Entry,
-) -> Result<Option<Vec<api::Ref>>, Failure> {
+    current: &mut Entry,
+) -> Result<Option<EarlierRun>, Failure> {
     let job = earlier_run::program_job(global, earlier.run.clone());
     let Some(run) = earlier_run::fetch(client, job).await? else { return Ok(None) };
     let is_unfinished = run.summary.is_suspended() && !is_earlier_run(&run.job);
@@ -118,25 +119,43 @@ async fn continue_run(
     }
 
     let differing = earlier.differing_variables(current);
+    let names = differing.join(", ");
+    if !is_unfinished && !differing.iter().all(|name| ledger.is_volatile(name)) {
+        print_message(format!(
+            "this run starts from the beginning, because {} has ended and had other values of \
+             {names}",
+            earlier.run
+        ));
+        return Ok(None);
+    }
     if !differing.is_empty() {
         print_message(format!(
-            "warning: {} continues with other values of {}; a variable in --env would start \
+            "warning: {} continues with other values of {names}; a variable in --env would start \
              another run when it changes",
-            run.job.name,
-            differing.join(", ")
+            run.job.name
         ));
     }
+    current.changed = differing.into_iter().map(str::to_owned).collect();
+    Ok(Some(run))
+}
 
-    let training = training.clone();
+/// Continues the run that is named `id`, such as `train@1`.
+async fn continue_run(
+    client: &Client,
+    global: &Global,
+    args: &Run,
+    training: TrainingSpec,
+    id: &str,
+    run: EarlierRun,
+) -> Result<Vec<api::Ref>, Failure> {
     let request = args.workspace_request();
     if run.has_checkpoint() {
         let name = args.program.name.as_deref();
-        let word = Some(earlier.run.as_str());
-        return resume::program(client, global, training, word, name, request).await.map(Some);
+        return resume::program(client, global, training, Some(id), name, request).await;
     }
     // Unlike `--resume`, the command also wants a run that was stopped before its first checkpoint.
     reopen::wait_until_stopped(client, &run.job).await?;
-    resume::run_again(client, global, training, run, request).await.map(Some)
+    resume::run_again(client, global, training, run, request).await
 }
 
 /// Handles the end of the allocation for a command that follows its runs.
@@ -196,6 +215,7 @@ impl Stop {
     /// is about to kill the script.
     pub(super) async fn handle(
         self,
+        reconnect: &Reconnect,
         client: &Client,
         jobs: &[api::Ref],
         ended: &[Ended],
@@ -215,22 +235,30 @@ impl Stop {
             AllocationEnd::Terminated | AllocationEnd::Requeued => "before Slurm stops the job",
         };
 
-        // After SIGTERM, the coordinator stops as soon as the runs have.
-        let step = ask_briefly(client.clone(), async |client| self.saved_step(client, jobs).await);
-        let step = step.await.and_then(Result::ok);
-        match step {
-            Some(Some(step)) => print_message(format!("saved step {step} {cause}")),
-            Some(None) => print_message(format!("no new checkpoint was saved {cause}")),
-            None => print_message(format!("the run was suspended {cause}")),
-        }
-        if end == AllocationEnd::Terminated {
+        let report = |step: Option<u64>| match step {
+            Some(step) => print_message(format!("saved step {step} {cause}")),
+            None => print_message(format!("no new checkpoint was saved {cause}")),
+        };
+
+        // `#SBATCH --signal=TERM` only announces the time limit.
+        if end == AllocationEnd::Terminated && self.session.is_being_stopped() {
+            // The coordinator stops as soon as the runs have.
+            let step = async |client: &Client| self.saved_step(client, jobs).await;
+            if let Some(Ok(step)) = ask_briefly(client.clone(), step).await {
+                report(step);
+            }
             return Err(self.session.wait_to_be_killed());
         }
 
-        if requeues && self.requeue(client, step.flatten().is_some()).await? {
+        // This starts the daemons again if the signal has ended them.
+        let client = &reconnect.client().await?;
+        let step = self.saved_step(client, jobs).await?;
+        report(step);
+        let has_saved = step.is_some();
+        if requeues && self.requeue(client, has_saved).await? {
             return Err(self.session.wait_to_be_killed());
         }
-        if !requeues && step.flatten().is_some() {
+        if !requeues && has_saved {
             print_message(
                 "--resume continues the run in another Slurm job, and --requeue would have asked \
                  Slurm to repeat this one",
@@ -255,7 +283,10 @@ impl Stop {
     async fn requeue(&self, client: &Client, has_progressed: bool) -> Result<bool, Failure> {
         let details = self.session.directory.attempt()?.and_then(|attempt| attempt.details);
         let obstacle = if !has_progressed {
-            Some("its next attempt would start from the same step".to_owned())
+            Some(
+                "Muster has committed no new checkpoint, so it might repeat the same steps"
+                    .to_owned(),
+            )
         } else if details.is_some_and(|details| !details.may_requeue) {
             Some("Slurm does not allow it; submit it with `sbatch --requeue`".to_owned())
         } else {
