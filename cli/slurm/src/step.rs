@@ -6,8 +6,10 @@
 use std::ffi::OsStr;
 use std::net::IpAddr;
 use std::process::Command;
+use std::{fs, io};
 
 use muster_model::matches_any_pattern as matches_any;
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Variables that `srun` would take as options, although they are meant for the user's own steps.
 const OPTION_VARIABLES: &str = "SLURM_NTASKS* SLURM_NPROCS SLURM_GPUS SLURM_GPUS_PER_* \
@@ -34,6 +36,31 @@ pub fn command(nodes: u32, gpus_per_node: u32, program: &OsStr) -> Command {
     }
     command.arg(program);
     command
+}
+
+/// Lets a step outlive the `srun` with this process id, so that its tasks get SIGTERM when the
+/// script ends. Does nothing for another program, such as a site's wrapper.
+///
+/// `srun` forks a helper that kills the step when `srun` dies. At the end of a script, Slurm kills
+/// both, and the helper sometimes acts first.
+pub fn detach(srun: u32) -> io::Result<()> {
+    let is_srun =
+        |pid: &str| fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|it| it.ends_with("srun"));
+    let children = |pid: &str| fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+    let srun = srun.to_string();
+    if !is_srun(&srun) {
+        return Ok(());
+    }
+    for child in children(&srun)?.split_whitespace() {
+        // Unlike a real `srun` below a wrapper of that name, the helper has no children.
+        if is_srun(child)
+            && children(child)?.is_empty()
+            && let Some(pid) = child.parse().ok().and_then(Pid::from_raw)
+        {
+            kill_process(pid, Signal::KILL)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the position in the allocation of the node on which this task runs.

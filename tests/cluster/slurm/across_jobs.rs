@@ -85,8 +85,7 @@ fn a_run_of_another_job_is_resumed() {
 #[ignore = "long: starts Slurm"]
 fn the_other_commands_of_a_script_have_a_coordinator() {
     let Some(site) = SlurmSite::start(&[]) else { return };
-    // Unlike the end of a script, a cancellation always gives the daemons time to clean up.
-    let script = "muster run --rm --nodes all -- true; scancel $SLURM_JOB_ID; sleep infinity";
+    let script = "muster run --rm --nodes all -- true";
     contains(&site.wait_for_end(&site.submit("-N2", script)), "succeeded");
     assert_eq!(site.sh(&format!("find {JOBS} -mindepth 1")).ok().stdout, "");
 

@@ -165,7 +165,15 @@ fn launch(
     drop(command);
 
     match wait_for_nodes(session, output) {
-        Ok(true) => Ok(Endpoint::read(path).ok_or_else(|| not_started("it has no endpoint"))?),
+        Ok(true) => {
+            if let Err(error) = step::detach(child.id()) {
+                print_message(format!(
+                    "warning: the job may leave temporary files in {}: {error}",
+                    path.display()
+                ));
+            }
+            Ok(Endpoint::read(path).ok_or_else(|| not_started("it has no endpoint"))?)
+        }
         Ok(false) => {
             let status = child.wait()?;
             let lines = last_lines(&log, 0);
