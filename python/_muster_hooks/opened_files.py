@@ -28,6 +28,7 @@ MAX_INPUTS = 200
 MAX_INPUTS_PER_FOLDER = 10
 MAX_INPUT_NOTES_BYTES = 256 << 10
 SYSTEM_FOLDERS = ("/etc/", "/lib/", "/opt/", "/run/", "/sys/", "/usr/", "/var/", f"{sys.prefix}/")
+TEMPORARY_FOLDERS = ["/tmp", "/var/tmp", "/dev/shm"]
 # The name of a copy that does not exist.
 UNKNOWN_VERSION = "0"
 # A program may rewrite a file at each step.
@@ -47,9 +48,11 @@ class Observer:
         self._since_ns = int(since)
         self._suffixes = tuple(suffixes.split())
         self._root = _repository_of(os.path.realpath(directory)).rstrip("/") + "/"
-        libraries = (os.path.dirname(os.__file__), os.path.dirname(folder), "/proc", "/dev")
+        libraries = (os.path.dirname(os.__file__), os.path.dirname(folder), "/proc")
         self._skipped = tuple(f"{path}/" for path in libraries)
-        self._scratch = _scratch_folders(self._root)
+        caches = [path for name, path in os.environ.items() if name.endswith(CACHE_VARIABLES)]
+        self._caches = _prefixes_of(caches, self._root)
+        self._temporary = _prefixes_of(TEMPORARY_FOLDERS, self._root)
         self._unwrapped = dict(NATIVE_WRITERS)
         # The time of the last record of each kind for a path.
         self._noted: dict[tuple[str, str], int] = {}
@@ -76,7 +79,10 @@ class Observer:
             self._note_input(os.fsdecode(path))
 
     def _is_library(self, path: str) -> bool:
-        return path.startswith(self._skipped) or "/site-packages/" in path
+        return path.startswith(self._skipped) or "/site-packages/" in path or _is_device(path)
+
+    def _is_cache(self, path: str) -> bool:
+        return "cache/" in path or path.startswith(self._caches)
 
     def _in_project(self, path: str) -> str | None:
         if self._is_library(path):
@@ -118,7 +124,7 @@ class Observer:
         if path.startswith(self._root):
             is_input = "/.git/" not in path and not _is_in_checkpoint(path)
         else:
-            is_of_tools = "/." in path or "cache/" in path or path.startswith(self._scratch)
+            is_of_tools = "/." in path or self._is_cache(path) or path.startswith(self._temporary)
             is_input = not is_of_tools and not path.startswith(SYSTEM_FOLDERS)
         if not is_input or not os.path.isfile(path):
             return
@@ -156,7 +162,11 @@ class Observer:
             return
         path = os.path.realpath(opened)
         is_outside = not path.startswith(self._root)
-        if is_outside and (path.startswith(self._scratch) or "cache/" in path):
+        if is_outside and (self._is_cache(path) or _is_device(path) or path.startswith("/proc/")):
+            return
+        # What is written through a link of the project is an output wherever the link leads.
+        is_temporary = is_outside and path.startswith(self._temporary)
+        if is_temporary and not os.path.abspath(opened).startswith(self._root):
             return
         now = time.time_ns()
         last = self._noted.get((kind, path))
@@ -202,10 +212,12 @@ class Observer:
         return write
 
 
-def _scratch_folders(project: str) -> tuple[str, ...]:
-    """Returns the folders of caches and temporary files, unless the project is in them."""
-    folders = [path for name, path in os.environ.items() if name.endswith(CACHE_VARIABLES)]
-    folders += ["/tmp", "/var/tmp", "/dev", "/proc"]
+def _is_device(path: str) -> bool:
+    return path.startswith("/dev/") and not path.startswith("/dev/shm/")
+
+
+def _prefixes_of(folders: list[str], project: str) -> tuple[str, ...]:
+    """Returns the prefixes of the paths in those folders that do not contain the project."""
     prefixes = [os.path.realpath(path) + "/" for path in folders if path.startswith("/")]
     return tuple(prefix for prefix in prefixes if not project.startswith(prefix))
 

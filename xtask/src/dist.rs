@@ -79,7 +79,7 @@ fn build_packages(root: &Path, profile: &str) -> Result<(), String> {
 
     let mut maturin = super::command(tools.join("maturin"));
     maturin.args(["build", "--profile", profile, "--out"]).arg(&dist);
-    let mut build = target.clone();
+    let mut build = target;
     if profile != "dev" {
         // Zig links against an older glibc than this machine has.
         let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);

@@ -115,7 +115,7 @@ impl Attachments {
             Source::Claim(_) => true,
             Source::Address(address) => match StorageUri::parse(address) {
                 Ok(StorageUri::JobFile { job, .. } | StorageUri::Checkpoint { job, .. }) => {
-                    !is_own_job(job.as_ref())
+                    !is_own_job(job)
                 }
                 _ => true,
             },

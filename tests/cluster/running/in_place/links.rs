@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use super::one_list::{mounted, project_with_link, read, run, wrote};
-use super::{Project, fetch, muster};
+use super::{Project, fetch, finish, muster, start_until, train};
 
 #[test]
 fn a_link_that_a_run_has_made_leads_to_its_own_files() {
@@ -54,6 +54,19 @@ fn outputs_are_copied_through_a_link_to_another_file_system() {
     muster(&project, "cp job://fit .").ok();
     assert_eq!(fs::read_to_string(disk.path().join("last.pt")).unwrap(), "first");
     assert_eq!(fs::read_dir(disk.path()).unwrap().count(), 2);
+}
+
+#[test]
+fn a_link_to_shared_memory_works_and_what_python_writes_there_is_observed() {
+    let Some(project) = super::project() else { return };
+    let disk = tempfile::tempdir_in("/dev/shm").unwrap();
+    symlink(disk.path(), project.folder.join("out")).unwrap();
+    start_until(&project, "slow", "best.pt", "end");
+    train(&project, "quick", "quick best.pt");
+    finish(&project, "slow", "end");
+    assert_eq!(fs::read_to_string(disk.path().join("best.pt")).unwrap(), "quick 1");
+    assert_eq!(fetch(&project, "slow@1:out/best.pt"), None);
+    assert_eq!(fetch(&project, "quick@1:out/best.pt").unwrap(), "quick 1");
 }
 
 #[test]

@@ -52,6 +52,19 @@ fn a_repetition_names_the_links_that_it_replaces() {
 }
 
 #[test]
+fn a_repetition_warns_of_the_volume_that_its_run_has_written_to() {
+    let Some(project) = project_after_run() else { return };
+    let models = project.folder.join("../models").canonicalize().unwrap();
+    let models = models.display();
+    project.write("fill.py", &format!("open('{models}/net.pt', 'w').write('own')"));
+    muster(&project, &format!("run --no-install --volume {models}:{models} -- python3 fill.py"))
+        .ok();
+    let repeated = muster(&project, "run --from fill").ok();
+    let warning = format!("{models}, and this job may overwrite the files there");
+    assert!(repeated.stderr.contains(&warning), "{repeated:#?}");
+}
+
+#[test]
 fn a_copy_of_a_directory_outside_names_what_native_code_has_written_there() {
     let Some(project) = project_after_run() else { return };
     // Only the files beside the one that Python opens are outputs.

@@ -23,6 +23,8 @@ pub(crate) struct Outside {
     originals: Originals,
     /// Holds the repetition's own directories, by their absolute paths.
     storage: PathBuf,
+    /// The volumes that the run has written to. The replicas may exchange files there.
+    volumes: Vec<PathBuf>,
 }
 
 impl Outside {
@@ -35,15 +37,18 @@ impl Outside {
         // Volumes and Muster's own directories stay as they are.
         let mut shared = vec![directory, &launch.claims];
         shared.extend(launch.spec.submit_dir.as_deref().and_then(|it| Path::new(it).parent()));
+        let mut volumes = Vec::new();
         for volume in &pod.volumes {
             if let VolumeSource::HostPath { path, .. } = &volume.source {
                 shared.push(path.as_ref());
+                volumes.extend(fs::canonicalize(path));
             }
         }
+        volumes.retain(|volume| originals.protected().any(|path| path.starts_with(volume)));
         originals.shared.extend(shared.into_iter().flat_map(Path::canonicalize));
         let project = pod.options().original_folder();
         originals.inputs.extend(project.into_iter().flat_map(fs::canonicalize));
-        Ok(Some(Self { originals, storage: directory.join(own_outside()) }))
+        Ok(Some(Self { originals, storage: directory.join(own_outside()), volumes }))
     }
 
     /// Mounts the directories in this thread's namespace, and returns warnings about those that it
@@ -53,12 +58,17 @@ impl Outside {
             let failure = self.cover(root, scratch).err()?;
             Some(warning(root, &failure.reason))
         };
-        self.originals.roots().into_iter().filter_map(warn).collect()
+        self.originals.roots().into_iter().filter_map(warn).chain(self.volume_warnings()).collect()
     }
 
     /// Returns the warnings for a replica that has no mount namespace.
     pub(super) fn warnings(&self, reason: &str) -> Vec<String> {
-        self.originals.roots().into_iter().map(|root| warning(root, reason)).collect()
+        let roots = self.originals.roots().into_iter();
+        roots.map(|root| warning(root, reason)).chain(self.volume_warnings()).collect()
+    }
+
+    fn volume_warnings(&self) -> impl Iterator<Item = String> {
+        self.volumes.iter().map(|path| warning(path, "a repetition has the same volumes"))
     }
 
     fn cover(&self, root: &Path, scratch: &Path) -> Result<(), Failure> {

@@ -2,10 +2,11 @@
 //! `/dev/shm`, `/workspace` and `/home/mpiuser`.
 //!
 //! Paths below `/tmp` or `/dev/shm` that the manifest, the agent or the job's environment mention
-//! stay visible, such as working directories, data, caches and sockets. Ranks of a gang keep the
-//! host's `/dev/shm`, because NCCL and gloo use it between the replicas on one node.
+//! stay visible, such as working directories, data, caches and sockets. So do the targets of a
+//! project's links. Ranks of a gang keep the host's `/dev/shm`, because NCCL and gloo use it
+//! between the replicas on one node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -40,6 +41,10 @@ const OWN_VAR_TMP_DIR: &str = "var-tmp";
 
 /// Paths that programs use implicitly: CUDA's multi-process service and the X11 display.
 const ALWAYS_VISIBLE: [&str; 2] = ["/tmp/nvidia-mps", "/tmp/.X11-unix"];
+
+/// How many of a project's directories are searched for links, and how many entries of each.
+const MAX_SEARCHED_DIRECTORIES: usize = 50;
+const MAX_SEARCHED_ENTRIES: usize = 500;
 
 /// The private directories to mount for a replica.
 #[derive(Debug)]
@@ -77,8 +82,17 @@ impl Scratch {
         let is_required = !missing.is_empty() || workspace == Some(Workspace::Private);
 
         let directories = [TMP_DIR, VAR_TMP_DIR, SHARED_MEMORY].into_iter();
-        let visible: BTreeSet<_> =
+        let mut visible: BTreeSet<_> =
             directories.clone().flat_map(|it| mentioned_entries(it, &launch_text)).collect();
+        // A folder that was sent to an isolating node must not open that node's directories.
+        if pod.options().origin() == JobOrigin::CommandLine
+            && launch.isolation.is_none()
+            && let Some(project) = &launch.spec.submit_dir
+        {
+            for target in link_targets(project.as_ref()) {
+                visible.extend(directories.clone().filter_map(|it| entry_with(it, &target)));
+            }
+        }
         let inputs = pod.options().tmp_inputs().map(|name| Path::new(TMP_DIR).join(name));
         let inputs = inputs.filter(|path| path.exists() && !visible.contains(path)).collect();
 
@@ -368,13 +382,36 @@ fn named_paths(text: &str) -> impl Iterator<Item = &Path> {
 fn temporary_path<'t>(text: &'t str, directories: &[&str], lasting: &[&Path]) -> Option<&'t Path> {
     named_paths(text).find(|path| {
         let mut temporary = directories.iter().filter(|directory| **directory != SHARED_MEMORY);
-        let entry = temporary.find_map(|directory| {
-            Some(Path::new(directory).join(path.strip_prefix(directory).ok()?.iter().next()?))
-        });
+        let entry = temporary.find_map(|directory| entry_with(directory, path));
         entry.is_some_and(|entry| {
             !lasting.iter().any(|lasting| lasting.starts_with(&entry) || entry.starts_with(lasting))
         })
     })
+}
+
+/// Returns the entry of `directory` that holds a path.
+fn entry_with(directory: &str, path: &Path) -> Option<PathBuf> {
+    Some(Path::new(directory).join(path.strip_prefix(directory).ok()?.iter().next()?))
+}
+
+/// Returns the existing targets of the links in the shallowest directories of a project.
+fn link_targets(project: &Path) -> Vec<PathBuf> {
+    let mut targets = Vec::new();
+    let mut pending = VecDeque::from([project.to_owned()]);
+    for _ in 0..MAX_SEARCHED_DIRECTORIES {
+        let Some(directory) = pending.pop_front() else { break };
+        // The program cannot follow the links in a directory that cannot be read.
+        let Ok(entries) = fs::read_dir(directory) else { continue };
+        for entry in entries.flatten().take(MAX_SEARCHED_ENTRIES) {
+            match entry.file_type() {
+                _ if entry.file_name().as_encoded_bytes().starts_with(b".") => {}
+                Ok(kind) if kind.is_symlink() => targets.extend(entry.path().canonicalize()),
+                Ok(kind) if kind.is_dir() => pending.push_back(entry.path()),
+                _ => {}
+            }
+        }
+    }
+    targets
 }
 
 /// Returns the existing entries of `directory` that `text` mentions.

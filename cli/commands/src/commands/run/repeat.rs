@@ -295,8 +295,8 @@ async fn announce_outside(
              what the program names by an absolute path"
         ),
         None => format!(
-            "{wrote}; the repetition gets its own folders there, and only --share PATH lets it \
-             overwrite yours"
+            "{wrote}; the repetition gets its own folders there, and overwrites yours only in \
+             volumes and with --share PATH"
         ),
     }));
     Ok(())

@@ -104,12 +104,14 @@ impl Candidates {
         }
 
         found.links.retain(|path| is_wanted(path) && !path.file_name().is_some_and(is_hidden));
-        let unwanted = found.files.extract_if(.., |path| !is_wanted(path));
+        let (wanted, unwanted): (_, BTreeSet<_>) =
+            found.files.into_iter().partition(|path| is_wanted(path));
+        found.files = wanted;
         let is_new = |path: &PathBuf| {
             fs::metadata(path).is_ok_and(|found| modification_time(&found) >= since_ns)
         };
-        let skipped = unwanted.filter(|path| !path.starts_with(&places.folder)).filter(is_new);
-        let names = skipped.map(|path| places.name_of(&path));
+        let skipped = unwanted.into_iter().filter(|path| !path.starts_with(&places.folder));
+        let names = skipped.filter(is_new).map(|path| places.name_of(&path));
         found.skipped = names.filter(|name| !name.file_name().is_some_and(is_hidden)).collect();
 
         // A large directory behind a link is a data set, unless the run has written there.
