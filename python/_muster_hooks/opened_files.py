@@ -53,6 +53,9 @@ class Observer:
         caches = [path for name, path in os.environ.items() if name.endswith(CACHE_VARIABLES)]
         self._caches = _prefixes_of(caches, self._root)
         self._temporary = _prefixes_of(TEMPORARY_FOLDERS, self._root)
+        values = [word.rpartition("=")[2] for word in getattr(sys, "argv", [])[1:]]
+        named = [os.path.normpath(value) + "/" for value in values]
+        self._named = tuple(it for it in named if it[:-1].startswith(self._temporary))
         self._unwrapped = dict(NATIVE_WRITERS)
         # The time of the last record of each kind for a path.
         self._noted: dict[tuple[str, str], int] = {}
@@ -83,6 +86,10 @@ class Observer:
 
     def _is_cache(self, path: str) -> bool:
         return "cache/" in path or path.startswith(self._caches)
+
+    def _is_chosen(self, opened: str) -> bool:
+        """Whether a path passes a link of the project, or an argument of the program names it."""
+        return f"{os.path.abspath(opened)}/".startswith((self._root, *self._named))
 
     def _in_project(self, path: str) -> str | None:
         if self._is_library(path):
@@ -164,9 +171,7 @@ class Observer:
         is_outside = not path.startswith(self._root)
         if is_outside and (self._is_cache(path) or _is_device(path) or path.startswith("/proc/")):
             return
-        # What is written through a link of the project is an output wherever the link leads.
-        is_temporary = is_outside and path.startswith(self._temporary)
-        if is_temporary and not os.path.abspath(opened).startswith(self._root):
+        if is_outside and path.startswith(self._temporary) and not self._is_chosen(opened):
             return
         now = time.time_ns()
         last = self._noted.get((kind, path))

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 
 use muster_tests::has_programs;
 
-use super::{Project, muster};
+use super::{Project, fetch, muster};
 
 /// Returns a project whose `out` is a link to `../disk`, and whose run has written a file there
 /// and one in `../models`. Its outputs were fetched to the project itself.
@@ -49,6 +49,22 @@ fn a_repetition_names_the_links_that_it_replaces() {
     };
     assert!(is_named(""));
     assert!(!is_named(" --share out"));
+}
+
+#[test]
+fn a_repetition_spares_the_folder_in_shared_memory_that_its_command_names() {
+    let Some(project) = project_after_run() else { return };
+    let folder = tempfile::tempdir_in("/dev/shm").unwrap();
+    let model = folder.path().join("net.pt");
+    project.write("fill.py", "import sys; open(f'{sys.argv[1]}/net.pt', 'w').write('own')");
+    muster(&project, &format!("run --no-install -- python3 fill.py {}", folder.path().display()))
+        .ok();
+    fs::write(&model, "mine").unwrap();
+
+    assert_eq!(fetch(&project, &format!("fill@1:{}", model.display())).unwrap(), "own");
+    let repeated = muster(&project, "run --from fill").ok();
+    let has_warned = repeated.stderr.contains("this job may overwrite the files there");
+    assert!(has_warned || fs::read_to_string(model).unwrap() == "mine", "{repeated:#?}");
 }
 
 #[test]
