@@ -89,6 +89,8 @@ pub struct Allocation {
     pub node_list: String,
     /// The number of tasks that run this same command.
     pub tasks: u32,
+    /// The number of tasks that `srun` would start on all nodes, if the job has asked for one.
+    pub requested_tasks: Option<u32>,
     /// Whether this process runs on one of the nodes. The shell of `salloc` usually does not.
     pub is_on_node: bool,
     /// The id of the array, and the job's index in it.
@@ -136,6 +138,7 @@ impl Allocation {
             nodes: nodes.unwrap_or(1),
             node_list: node_list.unwrap_or_else(|| "this node".to_owned()),
             tasks: tasks.unwrap_or(1),
+            requested_tasks: if task.is_none() { number(variable, "SLURM_NTASKS")? } else { None },
             is_on_node: own_node.is_some(),
             array: array.zip(number(variable, "SLURM_ARRAY_TASK_ID")?),
         }))

@@ -95,7 +95,7 @@ pub(super) async fn run(task: &Task, mut signals: Signals) -> Result<ExitCode, F
             never = keep_summaries(directory, started.overview()) => match never {},
         }
     };
-    let result = supervise_work(supervisor, recorded_work).await;
+    let result = Box::pin(supervise_work(supervisor, recorded_work)).await;
     finish(directory, &started.overview());
     result
 }

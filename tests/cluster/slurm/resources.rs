@@ -96,9 +96,10 @@ fn ranks_get_only_the_gpus_that_slurm_names() {
 #[ignore = "long: starts Slurm"]
 fn interactive_commands_run_in_their_allocation() {
     let Some(site) = SlurmSite::start(&[]) else { return };
-    let hosts = site.sh("salloc --nodes=2 muster run --nodes all -- hostname").ok().stdout;
-    contains(&hosts, "[worker-0] n1\n");
-    contains(&hosts, "[worker-1] n2\n");
+    let hosts = site.sh("salloc --nodes=2 --ntasks=4 muster run --nodes all -- hostname").ok();
+    contains(&hosts.stdout, "[worker-0] n1\n");
+    contains(&hosts.stdout, "[worker-1] n2\n");
+    contains(&hosts.stderr, "add --nproc-per-node 2");
 
     let tasks = site.sh("srun --ntasks=2 muster run -- hostname").ok();
     contains(&tasks.stderr, "srun runs this command 2 times");

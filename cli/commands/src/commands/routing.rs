@@ -48,7 +48,7 @@ pub(super) fn dispatch(
         }
         Command::Diff(args) if args.second.is_some() => match compare(allocations, global, args)? {
             Compared::Done => return Ok(ExitCode::SUCCESS),
-            Compared::Together(route) => route,
+            Compared::Together(route) => route.map(|route| *route),
         },
         Command::Delete(args) if args.path.is_empty() => {
             if delete_from_ended(allocations, global, args)? {
@@ -287,7 +287,7 @@ fn route_deletion(
 enum Compared {
     Done,
     /// One coordinator has both runs.
-    Together(Option<Route>),
+    Together(Option<Box<Route>>),
 }
 
 fn compare(
@@ -305,7 +305,7 @@ fn compare(
     }
     let is_together = places[0].directory() == places[1].directory();
     if is_together && places.iter().all(|place| place.inner_name().is_none()) {
-        return Ok(Compared::Together(places[0].open(global, Access::Read)?));
+        return Ok(Compared::Together(places[0].open(global, Access::Read)?.map(Box::new)));
     }
 
     let mut runs = Vec::new();

@@ -292,7 +292,7 @@ async fn submit_and_follow(
     submit: impl Future<Output = Result<Vec<api::Ref>, Failure>>,
 ) -> Result<ExitCode, Failure> {
     let interrupts = Interrupts::listen()?;
-    let mut stop = allocation::Stop::listen(&reconnect.global)?;
+    let mut stop = allocation::Stop::listen(&reconnect.global, args)?;
     // Without --detach, the first interrupt suspends the jobs once they are submitted; the second
     // one exits.
     let interrupted = interrupts.reached(if args.detach { 1 } else { 2 });

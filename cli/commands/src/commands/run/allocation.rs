@@ -69,6 +69,7 @@ pub(super) async fn submit(
     training: TrainingSpec,
     recording: &Recording,
 ) -> Result<Vec<api::Ref>, Failure> {
+    warn_of_unused_tasks(session, args, &training);
     let (ledger, _lock) = Ledger::lock(session)?;
     let (mut entry, earlier) = ledger.next(session, &identity(global, args, &training));
     let attachments = training.attachments.clone();
@@ -91,6 +92,22 @@ pub(super) async fn submit(
         ledger.append(&entry)?;
     }
     Ok(jobs)
+}
+
+/// Warns if `srun` would have started more processes on each node. Many scripts ask for tasks only
+/// to get cores, so those do not set the default.
+fn warn_of_unused_tasks(session: &Session, args: &Run, training: &TrainingSpec) {
+    let allocation = &session.allocation;
+    let Some(tasks) = allocation.requested_tasks else { return };
+    let per_node = tasks / allocation.nodes.max(1);
+    let is_default = args.program.nproc_per_node.is_none() && !training.is_launcher;
+    if is_default && per_node > training.processes {
+        print_message(format!(
+            "warning: the Slurm job has {per_node} tasks on each node, but the run starts {}; for \
+             one process per task, add --nproc-per-node {per_node}",
+            training.processes
+        ));
+    }
 }
 
 /// Returns what must be equal for a command to continue a run.
@@ -170,7 +187,7 @@ pub(super) struct Stop {
 
 impl Stop {
     /// From now on, SIGUSR1 and SIGUSR2 announce the time limit. Returns `None` outside of Slurm.
-    pub(super) fn listen(global: &Global) -> Result<Option<Self>, Failure> {
+    pub(super) fn listen(global: &Global, args: &Run) -> Result<Option<Self>, Failure> {
         let Some(session) = global.slurm.clone() else { return Ok(None) };
         let mut first = signal(SignalKind::user_defined1())?;
         let mut second = signal(SignalKind::user_defined2())?;
@@ -180,6 +197,7 @@ impl Stop {
         let mut listener = JoinSet::new();
         let own_session = Arc::clone(&session);
         let flag = Arc::clone(&is_terminated);
+        let resumes = args.program.auto_resume;
         listener.spawn(async move {
             loop {
                 tokio::select! {
@@ -192,6 +210,11 @@ impl Stop {
                 }
                 if let Err(failure) = own_session.announce_time_limit() {
                     print_message(format!("warning: the signal has no effect: {failure}"));
+                } else if !resumes {
+                    print_message(
+                        "the time limit is near: a run with checkpoints or --signal is saved, and \
+                         any other goes on; Trainer and Lightning need --auto-resume --requeue",
+                    );
                 }
             }
         });

@@ -77,7 +77,7 @@ impl Route {
             let label = found.label();
             let message = format!(
                 "{label} has ended with Slurm job {}, and can only be read, as with `muster logs \
-                 {label}`",
+                 {label}`; `muster run --resume {label}` continues from its checkpoint",
                 directory.key.job
             );
             return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
@@ -116,8 +116,8 @@ impl Route {
         print_message(format!("outside of Slurm job {job}, write {} for {id}", found.label()));
         if self.has_ended() && !matches!(summary.phase, RunPhase::Succeeded | RunPhase::Failed) {
             print_message(
-                "it has stopped with that job; a requeue continues it, and so does `muster run \
-                 --resume` in a new job",
+                "it has stopped with that job; a requeue starts it again, and `muster run --resume` \
+                 in a new job continues from a checkpoint",
             );
         }
     }
