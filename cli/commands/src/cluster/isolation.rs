@@ -7,6 +7,7 @@ use muster_model::{ISOLATION_LABEL, ObjectMeta};
 use serde_json::Value;
 
 use super::folder::first_names;
+use super::nodes::is_cordoned;
 use super::objects::{self, parse_all};
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -64,7 +65,7 @@ pub(crate) async fn exposure(
     }
     let nodes = parse_all(&objects::list(client, "nodes", "").await?)?;
     let isolates = |node: &Value| node.label(ISOLATION_LABEL) == Some("true");
-    let open = nodes.iter().filter(|node| !isolates(node) && node["spec"]["unschedulable"] != true);
+    let open = nodes.iter().filter(|node| !isolates(node) && !is_cordoned(node));
     let names: Vec<String> = open.map(|node| node.name().to_owned()).collect();
     if names.is_empty() {
         return Ok(None);

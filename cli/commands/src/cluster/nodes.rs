@@ -206,12 +206,14 @@ async fn list(client: &Client) -> Result<Vec<api::Object>, Error> {
     Ok(client.list(request).await?.items)
 }
 
+pub(crate) fn is_cordoned(node: &Value) -> bool {
+    node["spec"]["unschedulable"] == true
+}
+
 fn schedulable(objects: &[api::Object]) -> Result<Vec<LabelledNode>, Failure> {
     let mut nodes: Vec<LabelledNode> = parse_all(objects)?
         .iter()
-        .filter(|node| {
-            StatusConditions::of(node).holds("Ready") && node["spec"]["unschedulable"] != true
-        })
+        .filter(|node| StatusConditions::of(node).holds("Ready") && !is_cordoned(node))
         .map(|node| {
             let amount = |name: &str| {
                 let text = node["status"]["capacity"][name].as_str().unwrap_or_default();

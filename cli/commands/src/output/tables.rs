@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::age::age;
 use super::streams;
 use crate::args::Format;
+use crate::cluster::nodes::is_cordoned;
 use crate::exit::Failure;
 use crate::jobs::{findings, time_limit};
 use crate::json::decode;
@@ -291,7 +292,7 @@ fn node_header(format: Format) -> Vec<&'static str> {
 fn node_row(node: &Value, format: Format) -> Vec<String> {
     let conditions = StatusConditions::of(node);
     let mut status = if conditions.holds("Ready") { "Ready" } else { "Unreachable" }.to_owned();
-    if node["spec"]["unschedulable"] == true {
+    if is_cordoned(node) {
         status.push_str(",SchedulingDisabled");
     }
     for condition in conditions.iter().skip(1) {

@@ -15,7 +15,8 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
-use crate::cluster::objects::{parse, parse_all};
+use crate::cluster::nodes::is_cordoned;
+use crate::cluster::objects::{self, parse, parse_all};
 use crate::exit::Failure;
 use crate::jobs::{reopen, suspension, training};
 use crate::target::Target;
@@ -41,8 +42,7 @@ async fn active_jobs(client: &Client) -> Result<Vec<api::Object>, Failure> {
 }
 
 async fn nodes(client: &Client) -> Result<Vec<Value>, Failure> {
-    let request = api::ListRequest { kind: "nodes".into(), ..api::ListRequest::default() };
-    parse_all(&client.list(request).await?.items)
+    parse_all(&objects::list(client, "nodes", "").await?)
 }
 
 async fn suspend(client: &Client, job: &api::Object, end: AllocationEnd) {
@@ -79,7 +79,7 @@ pub async fn wait_until_saved(client: &Client) -> Result<(), Failure> {
 pub async fn limit_nodes(client: &Client, count: u32) -> Result<(), Failure> {
     for node in nodes(client).await? {
         let is_absent = !is_allocated(&node, count);
-        if is_absent != (node["spec"]["unschedulable"] == true) {
+        if is_absent != is_cordoned(&node) {
             client.cordon_node(node.name(), is_absent).await?;
         }
     }
