@@ -75,6 +75,7 @@ fn a_run_of_another_job_is_resumed() {
             let refused = site.sh("muster run --resume count -- python3 count.py a");
             contains(&refused.stderr, "count@s1 is still running");
         }
+        site.wait_until_it_can_save(&format!("count@s{job}"));
         site.sh(&format!("scancel {job}")).ok();
         site.wait_for_end(&job);
     }

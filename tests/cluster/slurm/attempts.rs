@@ -256,7 +256,8 @@ fn an_unmodified_trainer_on_simulated_gpus_continues_after_a_requeue() {
 
     let line = "mkdir control; cd control
         torchrun --standalone --nproc-per-node 2 ../train.py transformers";
-    let control = site.wait_for_end(&site.submit("--gres=gpu:2", &format!("{export}\n{line}")));
+    let job = site.submit("--gres=gpu:2 --exclusive", &format!("{export}\n{line}"));
+    let control = site.wait_for_end(&job);
     assert_eq!(results(&control).len(), 2, "{control}");
 
     site.sh("rm -r control; touch crawl").ok();

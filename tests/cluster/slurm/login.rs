@@ -86,6 +86,7 @@ fn a_job_is_reached_while_it_runs_and_starts_nothing_after_a_crash() {
     let job = site.submit("-w n1 --no-requeue", "muster run -- python3 count.py a");
     site.wait_for_starts("a", 1);
     until("the run is listed", || (results(&site) == ["count@s1 Running"]).then_some(()));
+    site.wait_until_it_can_save("count");
     site.sh("muster checkpoints save count").ok();
     contains(&site.sh("srun --overlap --jobid 1 muster get").ok().stdout, "count@1");
     contains(&site.sh("muster delete count@s1").stderr, "scancel 1");
