@@ -70,7 +70,7 @@ pub use image::names_file_in;
 pub use mounts::{
     can_get_files_back, gets_named_folders_back, has_own_tmp, is_placeholder,
     is_shared as is_shared_file_system, named_below, named_entries, own_home, own_outside,
-    own_project, own_tmp, own_var_tmp,
+    own_project, own_tmp, own_var_tmp, without_parent_steps,
 };
 pub use network::{Network, NetworkError, PushedMetric};
 pub use probe::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT, last_line};

@@ -56,7 +56,7 @@ pub(super) use relocation::relocate;
 pub(super) use scratch::{Scratch, is_own_tmp, names_shared_memory};
 pub use scratch::{
     can_get_files_back, gets_named_folders_back, has_own_tmp, named_below, named_entries, own_home,
-    own_outside, own_project, own_tmp, own_var_tmp,
+    own_outside, own_project, own_tmp, own_var_tmp, without_parent_steps,
 };
 use table::MountTable;
 use volumes::Volumes;

@@ -63,8 +63,9 @@ fn a_repetition_spares_the_folder_in_shared_memory_that_its_command_names() {
 
     assert_eq!(fetch(&project, &format!("fill@1:{}", model.display())).unwrap(), "own");
     let repeated = muster(&project, "run --from fill").ok();
-    let has_warned = repeated.stderr.contains("this job may overwrite the files there");
-    assert!(has_warned || fs::read_to_string(model).unwrap() == "mine", "{repeated:#?}");
+    let cannot_mount = repeated.stderr.contains("there: the agent may not create mount namespaces");
+    let expected = if cannot_mount { "own" } else { "mine" };
+    assert_eq!(fs::read_to_string(model).unwrap(), expected, "{repeated:#?}");
 }
 
 #[test]

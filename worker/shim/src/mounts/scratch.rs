@@ -90,7 +90,8 @@ impl Scratch {
             && let Some(project) = &launch.spec.submit_dir
         {
             for target in link_targets(project.as_ref()) {
-                visible.extend(directories.clone().filter_map(|it| entry_with(it, &target)));
+                let entries = directories.clone().filter_map(|it| entry_with(it, &target));
+                visible.extend(entries.filter(|entry| entry.exists()));
             }
         }
         let inputs = pod.options().tmp_inputs().map(|name| Path::new(TMP_DIR).join(name));
@@ -394,24 +395,41 @@ fn entry_with(directory: &str, path: &Path) -> Option<PathBuf> {
     Some(Path::new(directory).join(path.strip_prefix(directory).ok()?.iter().next()?))
 }
 
-/// Returns the existing targets of the links in the shallowest directories of a project.
+/// Returns the targets of the links in the shallowest directories of a project. They are not
+/// followed, because one may lead to a file system that hangs.
 fn link_targets(project: &Path) -> Vec<PathBuf> {
     let mut targets = Vec::new();
     let mut pending = VecDeque::from([project.to_owned()]);
     for _ in 0..MAX_SEARCHED_DIRECTORIES {
         let Some(directory) = pending.pop_front() else { break };
         // The program cannot follow the links in a directory that cannot be read.
-        let Ok(entries) = fs::read_dir(directory) else { continue };
+        let Ok(entries) = fs::read_dir(&directory) else { continue };
         for entry in entries.flatten().take(MAX_SEARCHED_ENTRIES) {
             match entry.file_type() {
                 _ if entry.file_name().as_encoded_bytes().starts_with(b".") => {}
-                Ok(kind) if kind.is_symlink() => targets.extend(entry.path().canonicalize()),
+                Ok(kind) if kind.is_symlink() => {
+                    let target = entry.path().read_link();
+                    targets.extend(target.map(|it| without_parent_steps(&directory.join(it))));
+                }
                 Ok(kind) if kind.is_dir() => pending.push_back(entry.path()),
                 _ => {}
             }
         }
     }
     targets
+}
+
+/// Removes each `..` from a path, together with the name before it.
+pub fn without_parent_steps(path: &Path) -> PathBuf {
+    let mut plain = PathBuf::new();
+    for part in path.components() {
+        if part == Component::ParentDir {
+            plain.pop();
+        } else {
+            plain.push(part);
+        }
+    }
+    plain
 }
 
 /// Returns the existing entries of `directory` that `text` mentions.

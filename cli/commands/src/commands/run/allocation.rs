@@ -140,7 +140,7 @@ async fn find_run(
     if !is_unfinished && !differing.iter().all(|name| ledger.is_volatile(name)) {
         print_message(format!(
             "this run starts from the beginning, because {} has ended and had other values of \
-             {names}",
+             {names}; unset a variable that the program does not need",
             earlier.run
         ));
         return Ok(None);

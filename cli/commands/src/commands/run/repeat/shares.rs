@@ -1,10 +1,11 @@
 //! The paths of `--share`, at which a repetition has the originals.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use muster_client::Client;
 use muster_model::run_record::RunRecord;
 use muster_shim::originals::Originals;
+use muster_shim::without_parent_steps;
 
 use crate::args::Global;
 use crate::cluster::folder;
@@ -78,16 +79,4 @@ fn place_in_code(record: &RunRecord, current: &Path, target: &Path) -> Option<Pa
         }
         Err(_) => None,
     }
-}
-
-pub(super) fn without_parent_steps(path: &Path) -> PathBuf {
-    let mut plain = PathBuf::new();
-    for part in path.components() {
-        if part == Component::ParentDir {
-            plain.pop();
-        } else {
-            plain.push(part);
-        }
-    }
-    plain
 }

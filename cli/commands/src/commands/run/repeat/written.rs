@@ -7,9 +7,9 @@ use muster_folders::{Entry, EntryKind, List};
 use muster_model::observation::Output;
 use muster_model::run_record::RunRecord;
 use muster_shim::originals::{ANNOTATION, Originals, Shown};
+use muster_shim::without_parent_steps;
 use serde_json::Value;
 
-use super::shares::without_parent_steps;
 use crate::exit::Failure;
 use crate::json::decode;
 use crate::output::{print_message, printable};
