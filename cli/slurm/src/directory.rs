@@ -43,6 +43,8 @@ pub struct Attempt {
     /// `None` if Slurm has not answered.
     pub details: Option<JobDetails>,
     pub stage: Stage,
+    /// Whether a signal has announced its time limit.
+    pub is_announced: bool,
 }
 
 impl Attempt {

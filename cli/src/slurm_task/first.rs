@@ -72,7 +72,7 @@ pub(super) async fn run(task: &Task, mut signals: Signals) -> Result<ExitCode, F
     }
 
     let work = async {
-        let watchdog = Watchdog::new(allocation, attempt.clone());
+        let watchdog = Watchdog::new(allocation, directory.clone(), attempt.clone());
         tokio::select! {
             never = watchdog.run(&client, &task.time_limit) => match never {},
             signal = signals.next() => info!(signal, "saving the runs"),

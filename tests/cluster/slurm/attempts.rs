@@ -150,6 +150,20 @@ fn a_loop_that_skips_finished_runs_does_not_continue_from_their_checkpoints() {
 
 #[test]
 #[ignore = "long: starts Slurm"]
+fn a_run_that_cannot_save_goes_on_at_the_signal_and_says_so() {
+    let Some(site) = SlurmSite::start(&[]) else { return };
+    let program = "echo started; until [ -e end ]; do sleep 0.1; done";
+    let job = site.submit("", &format!("muster run -- sh -c '{program}'; echo exit $?"));
+    let wait_for = |text: &str| until(text, || site.output(&job).contains(text).then_some(()));
+    wait_for("[worker-0] started");
+    site.sh(&format!("scancel --signal=USR1 {job}")).ok();
+    wait_for("Trainer and Lightning need --auto-resume");
+    site.sh("touch end").ok();
+    contains(&site.wait_for_end(&job), "exit 0");
+}
+
+#[test]
+#[ignore = "long: starts Slurm"]
 fn a_killed_rank_or_coordinator_restarts_inside_the_allocation() {
     let Some(site) = SlurmSite::start(&[]) else { return };
     let job = site.submit("--nodes=2", TRAIN);

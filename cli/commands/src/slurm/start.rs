@@ -116,7 +116,10 @@ fn begin_attempt(session: &Session) -> Result<u32, Failure> {
     }
 
     let Allocation { cluster, restarts, nodes, node_list, .. } = allocation.clone();
-    directory.record(&Attempt { cluster, restarts, host, nodes, node_list, details, stage })?;
+    let is_announced = false;
+    let attempt =
+        Attempt { cluster, restarts, host, nodes, node_list, details, stage, is_announced };
+    directory.record(&attempt)?;
     Ok(gpus)
 }
 

@@ -10,7 +10,7 @@ use muster_launch::batch_script::SAVE_SECONDS;
 use muster_model::annotations::SIGNAL;
 use muster_model::{AllocationEnd, EarlySignal, ErrorCode, ObjectMeta, StatusConditions};
 use muster_runs::earlier::has_stopped;
-use muster_slurm::{Allocation, Attempt, JobDirectory};
+use muster_slurm::{Allocation, Attempt, JobDirectory, Stage};
 use serde_json::Value;
 use tokio::sync::Notify;
 use tracing::{info, warn};
@@ -94,6 +94,7 @@ fn is_allocated(node: &Value, count: u32) -> bool {
 #[derive(Debug)]
 pub struct Watchdog {
     allocation: Allocation,
+    directory: JobDirectory,
     attempt: Attempt,
     /// When all nodes were last connected.
     complete_at: Instant,
@@ -102,8 +103,8 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    pub fn new(allocation: Allocation, attempt: Attempt) -> Self {
-        Self { allocation, attempt, complete_at: Instant::now(), end: None }
+    pub fn new(allocation: Allocation, directory: JobDirectory, attempt: Attempt) -> Self {
+        Self { allocation, directory, attempt, complete_at: Instant::now(), end: None }
     }
 
     /// Suspends the runs that can save, once the allocation is about to end. The others continue
@@ -112,6 +113,11 @@ impl Watchdog {
         loop {
             if tokio::time::timeout(CHECK_INTERVAL, announcement.notified()).await.is_ok() {
                 self.end.get_or_insert(AllocationEnd::TimeLimit);
+                let stage = Stage::Running;
+                let attempt = Attempt { stage, is_announced: true, ..self.attempt.clone() };
+                if let Err(error) = self.directory.record(&attempt) {
+                    warn!(%error, "the script's commands do not learn of the signal");
+                }
             }
             if let Err(failure) = self.check(client).await {
                 warn!(%failure, "the runs cannot be checked against the end of the allocation");

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use muster_client::{Client, JobPhases, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_model::AllocationEnd;
 use muster_runs::earlier::EarlierRun;
-use muster_slurm::step;
+use muster_slurm::{Attempt, step};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
@@ -26,6 +27,8 @@ use crate::slurm::choice::{self, Work};
 use crate::slurm::ledger::{Entry, Ledger};
 use crate::slurm::session::Session;
 use crate::slurm::stop::wait_until_saved;
+
+const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Chooses the daemons for a command, and warns of options that Slurm would defeat.
 pub(super) fn select(global: &Global, args: &Run, work: Work<'_>) -> Result<Global, Failure> {
@@ -175,6 +178,18 @@ async fn continue_run(
     resume::run_again(client, global, training, run, request).await
 }
 
+/// Says what a signal before the time limit does. Slurm may send it only to the daemons.
+async fn explain_announcement(session: Arc<Session>) {
+    let is_announced = |attempt: Attempt| attempt.is_announced;
+    while !session.directory.attempt().is_ok_and(|attempt| attempt.is_some_and(is_announced)) {
+        tokio::time::sleep(ANNOUNCEMENT_POLL_INTERVAL).await;
+    }
+    print_message(
+        "the time limit is near: a run with checkpoints or --signal is saved, and any other goes \
+         on; Trainer and Lightning need --auto-resume --requeue",
+    );
+}
+
 /// Handles the end of the allocation for a command that follows its runs.
 pub(super) struct Stop {
     session: Arc<Session>,
@@ -197,7 +212,9 @@ impl Stop {
         let mut listener = JoinSet::new();
         let own_session = Arc::clone(&session);
         let flag = Arc::clone(&is_terminated);
-        let resumes = args.program.auto_resume;
+        if !args.program.auto_resume {
+            listener.spawn(explain_announcement(Arc::clone(&session)));
+        }
         listener.spawn(async move {
             loop {
                 tokio::select! {
@@ -210,11 +227,6 @@ impl Stop {
                 }
                 if let Err(failure) = own_session.announce_time_limit() {
                     print_message(format!("warning: the signal has no effect: {failure}"));
-                } else if !resumes {
-                    print_message(
-                        "the time limit is near: a run with checkpoints or --signal is saved, and \
-                         any other goes on; Trainer and Lightning need --auto-resume --requeue",
-                    );
                 }
             }
         });
