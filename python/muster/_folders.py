@@ -137,7 +137,9 @@ class Folders:
         for found, entry in self._entries():
             is_obsolete = found not in kept or entry == self.unused(found)
             if found < before and is_obsolete and entry not in spare:
-                shutil.rmtree(entry, ignore_errors=True)
+                # On a network file system, this raises if another rank removes the folder too.
+                with suppress(OSError):
+                    shutil.rmtree(entry, ignore_errors=True)
                 # That call leaves the link of a staging name.
                 with suppress(OSError):
                     entry.unlink()
