@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -62,3 +63,14 @@ def notify(text: str) -> None:
         connection.send({"observe": {}})
         connection.send({"failure": text[:_MAX_NOTICE_CHARS]})
         connection.close()
+
+
+def report_resume_difference(step: int, differences: Sequence[str]) -> None:
+    """Tells the user that a repeated step differs from the same step before the restart.
+
+    Any rank may call this. `differences` are short phrases without data, such as "its batch".
+    """
+    *others, last = differences or ["its result"]
+    listed = f"{', '.join(others)} and {last}" if others else last
+    with suppress(OSError, ValueError):
+        sys.stderr.write(f"muster: after the restart, step {step} differs in {listed}\n")
