@@ -63,6 +63,7 @@ extra:
 # xtask/manual/repository_links.py makes the pages below repository/ from the files of that name.
 nav:
   - Introduction: index.md
+  - known-problems.md
   - Getting started:
       - getting-started/installation.md
       - getting-started/quick-start.md
