@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use muster_disk::Touch as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The stamp in microseconds, which most file systems can store. It is odd, so that one with
@@ -30,7 +31,7 @@ pub(crate) fn set_on(file: &File) {
     let Some(stamp) = *STAMP else { return };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let time = UNIX_EPOCH + Duration::new(now.as_secs().saturating_sub(1), stamp * 1_000);
-    let _ = file.set_modified(time);
+    let _ = file.touch(time);
 }
 
 pub(crate) fn is_set(metadata: &Metadata) -> bool {

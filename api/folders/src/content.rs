@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_blobs::{Digest, Hasher};
+use muster_disk::Touch as _;
 
 use crate::parallel;
 
@@ -82,7 +83,7 @@ impl Content {
     pub(crate) fn stamp(&self, file: &File, stamp: Stamp) -> io::Result<()> {
         // The previous second keeps the time out of the future.
         let second = u64::try_from(file.metadata()?.ctime() - 1).unwrap_or_default();
-        file.set_modified(UNIX_EPOCH + Duration::new(second, self.stamp_nanoseconds(stamp)))
+        file.touch(UNIX_EPOCH + Duration::new(second, self.stamp_nanoseconds(stamp)))
     }
 
     /// Returns whether a file has this content.

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use muster_blobs::Digest;
-use muster_disk::LockedFile;
+use muster_disk::{LockedFile, Touch as _};
 use muster_model::run_record::Code;
 
 use crate::boot_stamp;
@@ -175,8 +175,7 @@ impl Store {
         let missing: Vec<Digest> = missing.map(|(part, _)| part).collect();
         if missing.is_empty() {
             let marker_path = self.marker_path(folder);
-            let marked =
-                File::create(&marker_path).and_then(|file| file.set_modified(SystemTime::now()));
+            let marked = File::create(&marker_path).and_then(|file| file.touch(SystemTime::now()));
             marked.map_err(Error::io(&marker_path))?;
         }
         Ok(missing)

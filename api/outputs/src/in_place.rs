@@ -536,17 +536,21 @@ mod tests {
         assert!(!Journal::parse(b"").is_complete);
     }
 
-    #[test]
-    fn a_directory_without_copies_is_read_while_most_of_it_is_intact() {
-        let [model, log] = [100, 1].map(|size| Output {
+    fn model_and_log(is_kept: bool) -> [Output; 2] {
+        [100, 1].map(|size| Output {
             path: size.to_string(),
             files: None,
             link: None,
             size,
             modified_ns: 1,
             writer: Writer::Observed,
-            is_kept: false,
-        });
+            is_kept,
+        })
+    }
+
+    #[test]
+    fn a_directory_without_copies_is_read_while_most_of_it_is_intact() {
+        let [model, log] = model_and_log(false);
         let decide = |changed, replaced, other_run: Option<&str>| {
             let other_runs = Vec::from_iter(other_run.map(str::to_owned));
             let written = vec![&model, &log];
@@ -566,15 +570,7 @@ mod tests {
 
     #[test]
     fn a_mount_with_a_plain_name_keeps_a_directory_that_is_mostly_intact() {
-        let [model, log] = [100, 1].map(|size| Output {
-            path: size.to_string(),
-            files: None,
-            link: None,
-            size,
-            modified_ns: 1,
-            writer: Writer::Observed,
-            is_kept: true,
-        });
+        let [model, log] = model_and_log(true);
         for (changed, name, expected) in [
             (&log, OtherRuns::Accepted, (Source::Folder, Some(Doubt::PartlyChanged))),
             (&log, OtherRuns::Refused, (Source::Copies, Some(Doubt::OnlyCopies))),

@@ -5,6 +5,7 @@
 
 mod atomic;
 mod cache;
+mod links;
 mod locked;
 mod pool;
 mod proc;
@@ -12,10 +13,12 @@ mod read;
 mod report;
 mod reserved;
 mod space;
+mod times;
 mod trash;
 
 pub use atomic::{Durability, write_atomic, write_atomic_private, write_atomic_readable};
 pub use cache::{Cache, Entry, assign_shared_sizes};
+pub use links::shallow_links;
 pub use locked::LockedFile;
 pub use pool::{Pool, PooledCache, shrink};
 pub use proc::{ProcessStat, boot_id};
@@ -26,4 +29,5 @@ pub use read::{
 pub use report::{BudgetUsage, CacheUsage};
 pub use reserved::{remove_reserved, write_reserved};
 pub use space::{FileSystem, Usage, bytes_in, human_size, sync_file_system, usage};
+pub use times::{Touch, is_stored_time};
 pub use trash::{Discarded, Trash};

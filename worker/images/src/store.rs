@@ -22,7 +22,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use muster_blobs::Digest;
-use muster_disk::{Cache as _, FileSystem, Trash, shrink};
+use muster_disk::{Cache as _, FileSystem, Touch as _, Trash, shrink};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -385,7 +385,7 @@ impl Store {
         let layers = record.layers.iter().map(|id| Layer::read(&self.layer_folder(id)));
         let Some(layers) = layers.collect::<Option<Vec<_>>>() else { return Ok(None) };
         // The time only affects the eviction order, so a failure is harmless.
-        let _ = lease.set_modified(SystemTime::now());
+        let _ = lease.touch(SystemTime::now());
         Ok(Some(Image {
             digest: record.digest,
             layers: layers.into_iter().map(|layer| layer.files).collect(),

@@ -23,8 +23,8 @@ use std::time::{Duration, SystemTime};
 
 use muster_blobs::Digest;
 use muster_disk::{
-    Cache, Durability, Entry, LockedFile, Trash, parse_optional, sync_file_system, usage,
-    write_atomic_private,
+    Cache, Durability, Entry, LockedFile, Touch as _, Trash, parse_optional, sync_file_system,
+    usage, write_atomic_private,
 };
 
 use crate::content::Content;
@@ -169,7 +169,7 @@ impl Store {
     pub(crate) fn keep_partial(&self, staging: &Staging, key: Digest) -> io::Result<()> {
         create_private(&self.path("partial"))?;
         sync_file_system(&staging.entry())?;
-        File::open(staging.entry())?.set_modified(SystemTime::now())?;
+        File::open(staging.entry())?.touch(SystemTime::now())?;
         fs::rename(staging.entry(), self.path("partial").join(key.digits()))
     }
 

@@ -13,6 +13,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, fchown, lchown, symlink};
 use std::path::{Path, PathBuf};
 
+use muster_disk::Touch as _;
 use rustix::fs::{Mode, OFlags, fgetxattr};
 use rustix::io::Errno;
 
@@ -210,7 +211,7 @@ pub fn unlink_from_base(copy: &Path, base: &Path, scratch: &Path) -> io::Result<
         io::copy(&mut shared, &mut own)?;
         fchown(&own, Some(metadata.uid()), Some(metadata.gid()))?;
         own.set_permissions(metadata.permissions())?;
-        own.set_modified(metadata.modified()?)?;
+        own.touch(metadata.modified()?)?;
         fs::rename(scratch, location)
     })
 }

@@ -10,6 +10,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_disk::Touch as _;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use tempfile::TempDir;
 
@@ -148,7 +149,7 @@ fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
     }
     if found.is_file() {
         fs::copy(from, to)?;
-        return File::open(to)?.set_modified(found.modified()?);
+        return File::open(to)?.touch(found.modified()?);
     }
 
     fs::create_dir(to)?;

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::time::{Duration, SystemTime};
 
-use muster_disk::{Cache, Entry, FileSystem};
+use muster_disk::{Cache, Entry, FileSystem, Touch as _};
 use muster_proto::v1::{DataSetCopies, DataSetCopy, DataSetId};
 
 use super::{DataSetStore, Error, INDEX_FILE, KEPT_FILE, Slot, UNKNOWN_FILE, UPLOADED_FILE};
@@ -24,7 +24,7 @@ impl Slot {
     }
 
     fn mark(&self, name: &str) -> io::Result<()> {
-        File::create(self.entry().join(name))?.set_modified(SystemTime::now())
+        File::create(self.entry().join(name))?.touch(SystemTime::now())
     }
 
     fn unmark(&self, name: &str) -> io::Result<()> {

@@ -6,15 +6,17 @@
 //! project's links. Ranks of a gang keep the host's `/dev/shm`, because NCCL and gloo use it
 //! between the replicas on one node.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
+use muster_disk::shallow_links;
 use muster_model::annotations::{RESTART_ARGS, WORKSPACE, Workspace};
 use muster_model::{JobOrigin, VolumeSource};
+use muster_outputs::Class;
 use nix::mount::{MsFlags, mount};
 
 use super::Need;
@@ -41,10 +43,6 @@ const OWN_VAR_TMP_DIR: &str = "var-tmp";
 
 /// Paths that programs use implicitly: CUDA's multi-process service and the X11 display.
 const ALWAYS_VISIBLE: [&str; 2] = ["/tmp/nvidia-mps", "/tmp/.X11-unix"];
-
-/// How many of a project's directories are searched for links, and how many entries of each.
-const MAX_SEARCHED_DIRECTORIES: usize = 50;
-const MAX_SEARCHED_ENTRIES: usize = 500;
 
 /// The private directories to mount for a replica.
 #[derive(Debug)]
@@ -398,25 +396,13 @@ fn entry_with(directory: &str, path: &Path) -> Option<PathBuf> {
 /// Returns the targets of the links in the shallowest directories of a project. They are not
 /// followed, because one may lead to a file system that hangs.
 fn link_targets(project: &Path) -> Vec<PathBuf> {
-    let mut targets = Vec::new();
-    let mut pending = VecDeque::from([project.to_owned()]);
-    for _ in 0..MAX_SEARCHED_DIRECTORIES {
-        let Some(directory) = pending.pop_front() else { break };
-        // The program cannot follow the links in a directory that cannot be read.
-        let Ok(entries) = fs::read_dir(&directory) else { continue };
-        for entry in entries.flatten().take(MAX_SEARCHED_ENTRIES) {
-            match entry.file_type() {
-                _ if entry.file_name().as_encoded_bytes().starts_with(b".") => {}
-                Ok(kind) if kind.is_symlink() => {
-                    let target = entry.path().read_link();
-                    targets.extend(target.map(|it| without_parent_steps(&directory.join(it))));
-                }
-                Ok(kind) if kind.is_dir() => pending.push_back(entry.path()),
-                _ => {}
-            }
-        }
-    }
-    targets
+    let is_cache = |directory: &Path| {
+        let has_entry = |name: &str| directory.join(name).symlink_metadata().is_ok();
+        Class::of_directory(directory.file_name().unwrap_or_default(), has_entry) >= Class::Internal
+    };
+    let target = |link: PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
+    let targets = shallow_links(project, is_cache).into_iter().filter_map(target);
+    targets.map(|target| without_parent_steps(&target)).collect()
 }
 
 /// Removes each `..` from a path, together with the name before it.

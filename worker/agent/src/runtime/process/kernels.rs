@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use muster_blobs::Digest;
-use muster_disk::{Cache, Discarded, Entry, LockedFile, Trash};
+use muster_disk::{Cache, Discarded, Entry, LockedFile, Touch as _, Trash};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_shim::kernels::{INDUCTOR_DIR, LINK, TRITON_DIR, cache_of};
 use muster_shim::record::Launch;
@@ -56,7 +56,7 @@ impl KernelCache {
             fs::set_permissions(entry.join(part), Permissions::from_mode(0o777))?;
         }
         fs::set_permissions(&entry, Permissions::from_mode(0o755))?;
-        File::open(&entry)?.set_modified(SystemTime::now())?;
+        File::open(&entry)?.touch(SystemTime::now())?;
         symlink(&entry, replica.join(LINK))?;
         if let Some(isolation) = &mut launch.isolation {
             isolation.confinement.paths.push(entry);

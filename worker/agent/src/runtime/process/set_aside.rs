@@ -64,6 +64,8 @@ struct Task {
     folder: PathBuf,
     /// The name of the directory with the job's snapshots.
     job: String,
+    /// The name of the replica within the job.
+    replica: String,
     generation: Generation,
     since: SystemTime,
     /// The files that were sent, if the folder is a copy.
@@ -112,6 +114,7 @@ pub(super) async fn protect_files(
     let task = Task {
         folder: working.path.clone(),
         job: format!("{}-{short_uid}", spec.job.name),
+        replica: spec.short_name.to_string(),
         generation: spec.fence.generation,
         since: UNIX_EPOCH + Duration::from_millis(order.since.0).saturating_sub(SEARCH_MARGIN),
         sent: None,

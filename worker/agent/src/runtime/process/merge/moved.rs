@@ -14,6 +14,7 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 
 use muster_blobs::Digest;
+use muster_disk::Touch as _;
 use muster_folders::outputs::{CopyRecords, Found, Scan, with_path};
 use muster_folders::{List, tree};
 use muster_model::{Fence, Uid};
@@ -169,7 +170,7 @@ fn join(shared: &Shared, user: Option<&Uid>, mut main: Side, other: &Side) -> io
         let path = main.directory.join(STARTS_FILE);
         write_record(&path, &main.starts)?;
         if let Some(verified) = records.verified {
-            File::open(path)?.set_modified(verified)?;
+            File::open(path)?.touch(verified)?;
         }
     }
     Ok(())
@@ -348,7 +349,7 @@ impl Union<'_> {
             let mut copy = tempfile::Builder::new().prefix(".muster-").tempfile_in(parent)?;
             io::copy(&mut open(self.source, &moved.path)?, copy.as_file_mut())?;
             copy.as_file().set_permissions(Permissions::from_mode(moved.mode))?;
-            copy.as_file().set_modified(metadata.modified()?)?;
+            copy.as_file().touch(metadata.modified()?)?;
             copy.persist_noclobber(&target)?;
         }
         give_like(&metadata, &target)

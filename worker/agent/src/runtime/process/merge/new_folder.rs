@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use muster_disk::Touch as _;
 use muster_folders::outputs::modification_time;
 use muster_folders::{EntryKind, List, tree};
 use muster_model::Uid;
@@ -59,7 +60,7 @@ fn adopt(root: &Path, versions: &Versions) -> io::Result<()> {
     let root = File::open(root)?;
     for (path, version) in &versions.0 {
         let time = UNIX_EPOCH + Duration::from_nanos(version.modified.max(0).unsigned_abs());
-        tree::open_file(root.as_fd(), path)?.set_modified(time)?;
+        tree::open_file(root.as_fd(), path)?.touch(time)?;
     }
     Ok(())
 }

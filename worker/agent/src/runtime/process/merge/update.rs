@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-use muster_disk::{FileSystem, human_size, sync_file_system};
+use muster_disk::{FileSystem, Touch as _, human_size, sync_file_system};
 use muster_model::Generation;
 use muster_privileges::{Confinement, access_files, ownership};
 use rustix::fs::{CWD, Mode, OFlags};
@@ -412,7 +412,7 @@ fn move_files(from: &Path, to: &Path) -> io::Result<()> {
             if rustix::process::geteuid().is_root() {
                 lchown(&target, Some(metadata.uid()), Some(metadata.gid()))?;
             }
-            fs::File::open(target)?.set_modified(metadata.modified()?)?;
+            fs::File::open(target)?.touch(metadata.modified()?)?;
             fs::remove_file(entry.path())?;
         }
     }

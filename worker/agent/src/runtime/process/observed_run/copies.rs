@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use muster_disk::{Durability, FileSystem, write_atomic_private};
+use muster_disk::{Durability, FileSystem, Touch as _, is_stored_time, write_atomic_private};
 use muster_folders::outputs::{modification_time, with_path};
 use muster_model::observation::{Output, Writer};
 use muster_model::{Generation, Uid};
@@ -341,7 +341,12 @@ pub(super) fn has_copy(kept: &Path, output: &Output) -> bool {
     let copy = kept.join(Output::place_of(output.path.as_ref()));
     match link_text(output) {
         Some(text) => fs::read_link(copy).is_ok_and(|found| found == text),
-        None => output.files.is_none() && is_version(&copy, output.size, output.modified_ns),
+        None if output.files.is_some() => false,
+        None => fs::symlink_metadata(copy).is_ok_and(|found| {
+            found.is_file()
+                && found.len() == output.size
+                && is_stored_time(modification_time(&found), output.modified_ns)
+        }),
     }
 }
 
@@ -367,7 +372,7 @@ pub(super) fn copy(from: &Path, to: &Path, size: u64, modified_ns: i64) -> io::R
         if after.len() != size || modification_time(&after) != modified_ns {
             return Err(io::Error::other("it has changed"));
         }
-        target.set_modified(after.modified()?)
+        target.touch(after.modified()?)
     };
     write().inspect_err(|_| drop(fs::remove_file(to)))
 }

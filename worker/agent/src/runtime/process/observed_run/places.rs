@@ -2,21 +2,15 @@
 //!
 //! Everything here blocks, and runs with the job's rights.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::ErrorKind::{NotFound, PermissionDenied};
+use std::io;
 use std::path::{Component, Path, PathBuf};
-use std::{fs, io};
 
+use muster_disk::shallow_links;
 use muster_folders::{has_secret_name, is_daemon_data, is_home, is_project};
 use muster_outputs::Class;
-use tracing::warn;
 
-/// How many entries of a workspace are examined for links. What a run writes through a link that is
-/// not found gets an absolute name.
-const MAX_ENTRIES: usize = 5000;
-/// How many of its directories and links are followed, each of which takes several system calls.
-const MAX_FOLLOWED: usize = 200;
 /// A job has directories of its own at these paths, or keeps temporary files in them.
 const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 
@@ -31,40 +25,16 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// Looks for links in the shallowest directories of the workspace first.
+    /// Looks for the links of the workspace. What a run writes through a link that is too deep to
+    /// be found gets an absolute name.
     pub(super) fn find(folder: &Path, copy: Option<&Path>) -> Self {
         let copy = copy.map(resolve);
         let workspace = copy.as_deref().unwrap_or(folder);
         let mut links = BTreeMap::new();
-        let mut pending = VecDeque::from([(workspace.to_owned(), false)]);
-        let mut entries_left = if is_project(workspace) { MAX_ENTRIES } else { 0 };
-        for _ in 0..MAX_FOLLOWED {
-            let Some((path, is_link)) = pending.pop_front() else { break };
-            if path != workspace && is_cache(&path) {
-                continue;
-            }
-            if is_link {
-                let target = path.canonicalize().ok().filter(|it| !are_nested(it, workspace));
-                links.extend(path.strip_prefix(workspace).ok().map(Path::to_owned).zip(target));
-                continue;
-            }
-            let entries = match fs::read_dir(&path) {
-                Ok(entries) => entries,
-                // A directory that the job cannot read has none of its outputs.
-                Err(error) if matches!(error.kind(), NotFound | PermissionDenied) => continue,
-                Err(error) => {
-                    warn!(path = %path.display(), %error, "cannot search a folder for links");
-                    continue;
-                }
-            };
-            for entry in entries.flatten().take(entries_left) {
-                entries_left -= 1;
-                match entry.file_type() {
-                    _ if is_hidden(&entry.file_name()) => {}
-                    Ok(kind) if kind.is_symlink() => pending.push_front((entry.path(), true)),
-                    Ok(kind) if kind.is_dir() => pending.push_back((entry.path(), false)),
-                    _ => {}
-                }
+        if is_project(workspace) {
+            for link in shallow_links(workspace, is_cache).iter().filter(|link| !is_cache(link)) {
+                let target = link.canonicalize().ok().filter(|it| !are_nested(it, workspace));
+                links.extend(link.strip_prefix(workspace).ok().map(Path::to_owned).zip(target));
             }
         }
         Self { folder: folder.to_owned(), copy, links }
@@ -204,6 +174,7 @@ pub(super) fn resolve(path: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::symlink;
 
     use super::*;

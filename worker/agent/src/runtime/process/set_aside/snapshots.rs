@@ -9,15 +9,20 @@
 //!
 //! A snapshot never shares a file with the folder, where it could be overwritten in place. It
 //! shares unchanged files with the previous snapshot, by hard links.
+//!
+//! The lock may hold only within a node. Replicas then copy at the same time, each into a directory
+//! of its own, and the first to finish publishes its snapshot.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
-use std::io::{self, ErrorKind};
+use std::io;
+use std::io::ErrorKind::{AlreadyExists, DirectoryNotEmpty, NotADirectory};
 use std::os::unix::fs::{
     DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown,
 };
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use muster_disk::Touch as _;
 use muster_model::Generation;
 use muster_outputs::RESTART_COPIES;
 use muster_shim::record;
@@ -30,7 +35,8 @@ use crate::runtime::process::sweep::remove_directory;
 
 pub(super) const LOCK_FILE: &str = "lock";
 const LIST_FILE: &str = "snapshots.json";
-pub(super) const STAGING_DIR: &str = "incomplete";
+/// The beginning of the names of unpublished snapshots.
+const STAGING_PREFIX: &str = "incomplete";
 /// Flags with which an open neither follows a link nor waits for the other end of a pipe.
 const NO_LINKS_OR_PIPES: i32 = OFlags::NOFOLLOW.union(OFlags::NONBLOCK).bits().cast_signed();
 /// Limit for the snapshots of one job.
@@ -111,9 +117,10 @@ impl<'a> Snapshots<'a> {
         let path = self.relative.join(name(task.generation));
 
         let deferrable_bytes = if task.is_only_writer { MAX_DEFERRED_BYTES } else { 0 };
-        let deferred = self.fill(files, previous.as_deref(), deferrable_bytes);
-        let deferred = deferred.inspect_err(|_| self.discard_staging())?;
-        let unfinished = Unfinished { snapshots: self, snapshot, deferred };
+        let staging = self.prepare_staging(task).map_err(Error::at(&directory))?;
+        let deferred = self.fill(&staging, files, previous.as_deref(), deferrable_bytes);
+        let deferred = deferred.inspect_err(|_| drop(remove_directory(&staging)))?;
+        let unfinished = Unfinished { snapshots: self, snapshot, staging, deferred };
         if unfinished.deferred.is_empty() {
             unfinished.finish()?;
             return Ok((path, None));
@@ -125,21 +132,30 @@ impl<'a> Snapshots<'a> {
         self.folder.join(&self.relative)
     }
 
-    fn discard_staging(&self) {
-        let _ = remove_directory(&self.directory().join(STAGING_DIR));
+    /// Removes the parts that killed agents have left, and returns this replica's staging directory.
+    fn prepare_staging(&self, task: &Task) -> io::Result<PathBuf> {
+        let current = format!("{STAGING_PREFIX}-{}-", task.generation);
+        for entry in muster_disk::entries(&self.directory())? {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.starts_with(STAGING_PREFIX) && !name.starts_with(&current) {
+                // Another replica may be removing it too.
+                let _ = remove_directory(&entry.path());
+            }
+        }
+
+        let staging = self.directory().join(current + &task.replica);
+        remove_directory(&staging)?;
+        Ok(staging)
     }
 
     /// Copies the files into the staging directory, except those that a lease protects instead.
     fn fill(
         &self,
+        staging: &Path,
         files: &[WrittenFile],
         previous: Option<&Path>,
         mut deferrable_bytes: u64,
     ) -> Result<Vec<FileCopy>, Error> {
-        // A killed agent may have left a part.
-        let staging = self.directory().join(STAGING_DIR);
-        remove_directory(&staging).map_err(Error::at(&staging))?;
-
         let mut deferred = Vec::new();
         for file in files {
             let source = self.folder.join(&file.path);
@@ -167,11 +183,20 @@ impl<'a> Snapshots<'a> {
 
     /// Publishes a snapshot, and deletes the earlier one that has the least work in it. The oldest
     /// is often the most valuable, if the program starts from the beginning each time.
-    fn commit(&mut self, snapshot: Snapshot) -> io::Result<()> {
+    fn commit(&mut self, snapshot: Snapshot, staging: &Path) -> io::Result<()> {
         let directory = self.directory();
         let target = directory.join(name(snapshot.before));
-        remove_directory(&target)?;
-        fs::rename(directory.join(STAGING_DIR), target)?;
+        // A coordinator that was restored from a backup counts generations again.
+        if self.list.iter().any(|earlier| earlier.before == snapshot.before) {
+            remove_directory(&target)?;
+        }
+        match fs::rename(staging, target) {
+            // Another replica was first, and its program may have changed the files since.
+            Err(error) if matches!(error.kind(), DirectoryNotEmpty | AlreadyExists) => {
+                return remove_directory(staging);
+            }
+            renamed => renamed?,
+        }
 
         if self.list.len() >= MAX_SNAPSHOTS
             && let Some(least) = (0..self.list.len()).min_by_key(|index| self.list[*index].work)
@@ -188,6 +213,7 @@ impl<'a> Snapshots<'a> {
 pub(super) struct Unfinished<'a> {
     snapshots: Snapshots<'a>,
     snapshot: Snapshot,
+    staging: PathBuf,
     deferred: Vec<FileCopy>,
 }
 
@@ -203,7 +229,8 @@ impl Unfinished<'_> {
             }
         }
 
-        self.snapshots.commit(self.snapshot).map_err(Error::at(&self.snapshots.directory()))?;
+        let committed = self.snapshots.commit(self.snapshot, &self.staging);
+        committed.map_err(Error::at(&self.snapshots.directory()))?;
         result
     }
 }
@@ -233,7 +260,7 @@ impl FileCopy {
         let _ = share_with_group(&target, &original);
 
         io::copy(&mut &self.source, &mut target)?;
-        target.set_modified(self.modified)
+        target.touch(self.modified)
     }
 
     fn check_unchanged(&self) -> io::Result<()> {
@@ -262,7 +289,7 @@ fn create_locked(folder: &Path, directory: &Path) -> io::Result<File> {
     options.create(true).append(true).custom_flags(NO_LINKS_OR_PIPES);
     let lock = options.open(directory.join(LOCK_FILE))?;
     lock.lock()?;
-    lock.set_modified(SystemTime::now())?;
+    lock.touch(SystemTime::now())?;
     Ok(lock)
 }
 
@@ -271,10 +298,10 @@ fn create_locked(folder: &Path, directory: &Path) -> io::Result<File> {
 fn create_directory(path: &Path) -> io::Result<bool> {
     match fs::create_dir(path) {
         Ok(()) => Ok(true),
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+        Err(error) if error.kind() != AlreadyExists => Err(error),
         Err(_) if fs::symlink_metadata(path)?.is_dir() => Ok(false),
         Err(_) => Err(io::Error::new(
-            ErrorKind::NotADirectory,
+            NotADirectory,
             format!("{} is a link or a file; remove it", path.display()),
         )),
     }

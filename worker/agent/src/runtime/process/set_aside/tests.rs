@@ -10,8 +10,8 @@ use rustix::process::{Uid, geteuid};
 use rustix::thread::set_thread_res_uid;
 use tempfile::TempDir;
 
-use super::snapshots::{KEPT_DAYS, LOCK_FILE, MIN_DEFERRED_BYTES, STAGING_DIR};
-use super::written::DATA_SET_ENTRIES;
+use super::snapshots::{KEPT_DAYS, LOCK_FILE, MIN_DEFERRED_BYTES};
+use super::written::{DATA_SET_ENTRIES, WrittenFile};
 use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -46,6 +46,7 @@ impl Folder {
         Task {
             folder: self.directory.path().to_owned(),
             job: job.to_owned(),
+            replica: "worker-0".to_owned(),
             generation: Generation(generation),
             since: self.since,
             sent: None,
@@ -200,12 +201,38 @@ fn a_failed_deferred_copy_does_not_cost_the_other_copies() {
 
     folder.write("small.pt", "50");
     // A copy fails if its target exists.
-    folder.write(&format!("{RESTART_COPIES}/train/{STAGING_DIR}/large.pt"), "a part");
+    folder.write(
+        &format!("{RESTART_COPIES}/train/incomplete-{}-worker-0/large.pt", task.generation),
+        "a part",
+    );
     assert!(matches!(unfinished.finish(), Err(Error::Io { .. })));
 
     let snapshot = folder.path(outcome.snapshot.unwrap());
     assert_eq!(fs::read_to_string(snapshot.join("small.pt")).unwrap(), "250");
     assert!(!snapshot.join("large.pt").exists());
+}
+
+#[test]
+fn the_first_snapshot_stays_if_a_lock_holds_only_within_a_node() {
+    let folder = Folder::new();
+    folder.write("ckpt.pt", "250");
+    let directory = folder.path(RESTART_COPIES).join("train");
+    let slower = Snapshots::lock(folder.directory.path(), "train").unwrap();
+    fs::remove_file(directory.join(LOCK_FILE)).unwrap();
+    folder.write(&format!("{RESTART_COPIES}/train/incomplete-2-worker-2/ckpt.pt"), "25");
+
+    let snapshot = folder.snapshot(2);
+    folder.write("ckpt.pt", "0");
+    let task = Task { replica: "worker-1".to_owned(), ..folder.task("train", 2) };
+    let file = WrittenFile { path: "ckpt.pt".into(), size: 1, modified: SystemTime::now() };
+    let (path, _) = slower.take(&task, &[file]).unwrap();
+
+    assert_eq!(folder.path(path), snapshot);
+    assert_eq!(fs::read_to_string(snapshot.join("ckpt.pt")).unwrap(), "250");
+    assert!(!directory.join("incomplete-2-worker-1").exists());
+    assert!(directory.join("incomplete-2-worker-2").exists());
+    folder.snapshot(3);
+    assert!(!directory.join("incomplete-2-worker-2").exists());
 }
 
 #[test]
