@@ -26,7 +26,7 @@ const FILE_SERVER_TASK: TaskKind =
     TaskKind { name: "file-server", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
 /// File servers send no heartbeats, so their lease must outlast any command.
-const LEASE: Duration = Duration::from_secs(30 * 86_400);
+const FILE_SERVER_LEASE: Duration = Duration::from_secs(30 * 86_400);
 /// How long the nodes may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait until the ranks that Slurm has killed count as stopped. Those of a node whose
@@ -90,7 +90,7 @@ async fn start(
         grpc: any_port,
         http: any_port,
         gateway: GatewayConfig { listen: Some(any_port), ..GatewayConfig::default() },
-        lease: LEASE,
+        lease: FILE_SERVER_LEASE,
         metrics_require_token: true,
         is_passive: true,
         segment_bytes: SMALL_SEGMENT_BYTES,

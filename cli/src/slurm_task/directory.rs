@@ -138,12 +138,32 @@ fn remove_if_unused(directory: &JobDirectory) -> io::Result<bool> {
 
     let mut attempts = 1;
     loop {
-        match fs::remove_dir_all(&directory.path) {
+        match remove_while_open(directory) {
             Err(_) if attempts < REMOVAL_ATTEMPTS => std::thread::park_timeout(CHECK_INTERVAL),
             removed => return removed.map(|()| true),
         }
         attempts += 1;
     }
+}
+
+/// Removes a directory whose files the daemons and `srun` still have open.
+///
+/// NFS and FUSE keep such a file under a hidden name until it is closed, which would leave the
+/// directory behind. So each file is first moved out of it.
+fn remove_while_open(directory: &JobDirectory) -> io::Result<()> {
+    let mut pending = vec![directory.path.clone()];
+    let mut outside = directory.path.clone().into_os_string();
+    outside.push(".removed");
+    while let Some(folder) = pending.pop() {
+        for entry in muster_disk::entries(&folder)? {
+            if entry.file_type()?.is_dir() {
+                pending.push(entry.path());
+            } else if fs::rename(entry.path(), &outside).is_ok() {
+                fs::remove_file(&outside)?;
+            }
+        }
+    }
+    fs::remove_dir_all(&directory.path)
 }
 
 fn remove_recreated(data: &Path) -> io::Result<()> {

@@ -85,7 +85,7 @@ fn a_run_of_another_job_is_resumed() {
 #[test]
 #[ignore = "long: starts Slurm"]
 fn the_other_commands_of_a_script_have_a_coordinator() {
-    let Some(site) = SlurmSite::start(&[]) else { return };
+    let Some(site) = SlurmSite::start(&["--local-locks"]) else { return };
     let script = "muster run --rm --nodes all -- true";
     contains(&site.wait_for_end(&site.submit("-N2", script)), "succeeded");
     assert_eq!(site.sh(&format!("find {JOBS} -mindepth 1")).ok().stdout, "");

@@ -165,7 +165,7 @@ fn a_run_that_cannot_save_goes_on_at_the_signal_and_says_so() {
 #[test]
 #[ignore = "long: starts Slurm"]
 fn a_killed_rank_or_coordinator_restarts_inside_the_allocation() {
-    let Some(site) = SlurmSite::start(&[]) else { return };
+    let Some(site) = SlurmSite::start(&["--local-locks"]) else { return };
     let job = site.submit("--nodes=2", TRAIN);
     site.wait_for_starts("train", 2);
 
@@ -185,7 +185,7 @@ fn a_killed_rank_or_coordinator_restarts_inside_the_allocation() {
 #[test]
 #[ignore = "long: waits a minute for a node"]
 fn a_job_that_outlives_a_node_requeues_itself() {
-    let Some(site) = SlurmSite::start(&[]) else { return };
+    let Some(site) = SlurmSite::start(&["--local-locks"]) else { return };
     let script = format!("export SAVE_EVERY=1\n{TRAIN}");
     let job = site.submit("--nodes=2 --no-kill", &script);
     site.wait_for_starts("train", 2);

@@ -40,7 +40,7 @@ fn files(site: &SlurmSite) -> String {
 #[test]
 #[ignore = "long: starts Slurm"]
 fn the_runs_of_ended_jobs_are_read_compared_and_deleted() {
-    let Some(site) = SlurmSite::start(&[]) else { return };
+    let Some(site) = SlurmSite::start(&["--local-locks"]) else { return };
     site.sh(PROGRAM).ok();
     site.wait_for_end(&site.submit("-N2", "muster run --nodes all -- python3 fit.py --lr 0.5"));
     site.sh("echo '# edited' >> fit.py").ok();

@@ -88,7 +88,10 @@ fn ranks_get_only_the_gpus_that_slurm_names() {
         let lines = output.lines().filter(|line| line.starts_with("[worker-"));
         let seen: BTreeSet<_> = lines.map(|line| line.split_once("] ").unwrap().1).collect();
         assert_eq!(seen, BTreeSet::from([expected]), "{output}");
+        assert!(!output.contains("but Muster finds"), "{output}");
     }
+    let without_driver = site.submit("--gres=gpu:2", "muster run -- true");
+    contains(&site.wait_for_end(&without_driver), "has 2 GPUs on each node, but Muster finds 0");
     contains(&site.wait_for_end(&site.submit("--nodes=2 --gpus=3", &script)), "--gpus-per-node");
 }
 

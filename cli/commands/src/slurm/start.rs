@@ -99,6 +99,7 @@ fn begin_attempt(session: &Session) -> Result<u32, Failure> {
 
     let host = host::own_name();
     let mut stage = Stage::Starting;
+    let mut is_announced = false;
     match directory.attempt()? {
         Some(recorded) if !is_own(&recorded, allocation, details.as_ref()) => set_aside(session)?,
         Some(recorded) if recorded.restarts == allocation.restarts => {
@@ -111,12 +112,12 @@ fn begin_attempt(session: &Session) -> Result<u32, Failure> {
             if recorded.stage != Stage::Starting {
                 stage = Stage::Running;
             }
+            is_announced = recorded.is_announced;
         }
         _ => {}
     }
 
     let Allocation { cluster, restarts, nodes, node_list, .. } = allocation.clone();
-    let is_announced = false;
     let attempt =
         Attempt { cluster, restarts, host, nodes, node_list, details, stage, is_announced };
     directory.record(&attempt)?;

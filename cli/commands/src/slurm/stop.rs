@@ -104,7 +104,9 @@ pub struct Watchdog {
 
 impl Watchdog {
     pub fn new(allocation: Allocation, directory: JobDirectory, attempt: Attempt) -> Self {
-        Self { allocation, directory, attempt, complete_at: Instant::now(), end: None }
+        // The signal may have reached daemons that have been killed since.
+        let end = attempt.is_announced.then_some(AllocationEnd::TimeLimit);
+        Self { allocation, directory, attempt, complete_at: Instant::now(), end }
     }
 
     /// Suspends the runs that can save, once the allocation is about to end. The others continue

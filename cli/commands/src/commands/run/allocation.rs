@@ -9,7 +9,7 @@ use muster_client::{Client, JobPhases, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_model::AllocationEnd;
 use muster_runs::earlier::EarlierRun;
-use muster_slurm::{Attempt, step};
+use muster_slurm::{Attempt, GpusPerNode, step};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
@@ -73,6 +73,7 @@ pub(super) async fn submit(
     recording: &Recording,
 ) -> Result<Vec<api::Ref>, Failure> {
     warn_of_unused_tasks(session, args, &training);
+    warn_of_missing_gpus(session, &training)?;
     let (ledger, _lock) = Ledger::lock(session)?;
     let (mut entry, earlier) = ledger.next(session, &identity(global, args, &training));
     let attachments = training.attachments.clone();
@@ -111,6 +112,23 @@ fn warn_of_unused_tasks(session: &Session, args: &Run, training: &TrainingSpec) 
             training.processes
         ));
     }
+}
+
+/// Warns if a node has found fewer GPUs than Slurm has allocated on it.
+fn warn_of_missing_gpus(session: &Session, training: &TrainingSpec) -> Result<(), Failure> {
+    let details = session.directory.attempt()?.and_then(|attempt| attempt.details);
+    // The tasks of `srun muster run` divide the job's GPUs among themselves.
+    if session.allocation.key.task.is_none()
+        && let Some(GpusPerNode::Equal(allocated)) = details.map(|details| details.gpus)
+        && let Some(found) = training.node_sizes.iter().map(|node| node.gpus).min()
+        && found < u64::from(allocated)
+    {
+        print_message(format!(
+            "warning: the Slurm job has {allocated} GPUs on each node, but Muster finds {found}; \
+             `muster doctor` in the job shows what the driver reports"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns what must be equal for a command to continue a run.

@@ -31,8 +31,8 @@ pub(crate) fn delete(
 ) -> Result<(), Failure> {
     let mut all = Vec::new();
     for word in words {
-        let Name { name, job: Some(job) } = word.name() else { continue };
-        match allocations.in_job(&global.namespace, &name, job) {
+        let Name { name, job: Some((key, number)) } = word.name() else { continue };
+        match allocations.in_job(&global.namespace, &name, key, number) {
             Ok(found) => all.push(found),
             Err(failure) if ignores_missing && failure.code() == Some(ErrorCode::NOT_FOUND) => {}
             Err(failure) => return Err(failure),

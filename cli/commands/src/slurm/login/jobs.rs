@@ -164,7 +164,8 @@ impl Allocations {
         &self,
         namespace: &str,
         name: &str,
-        (key, number): (JobKey, u32),
+        key: JobKey,
+        number: u32,
     ) -> Result<Found, Failure> {
         let not_found = |message| Failure::refused(ErrorCode::NOT_FOUND, message);
         let mut jobs = self.jobs(Some(key))?;

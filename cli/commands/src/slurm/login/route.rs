@@ -165,8 +165,8 @@ impl Allocations {
         word: Option<&Word<'_>>,
     ) -> Result<Place, Failure> {
         let name = word.map(Word::name);
-        if let Some(Name { name, job: Some(job) }) = &name {
-            return match self.in_job(&global.namespace, name, *job) {
+        if let Some(Name { name, job: Some((key, number)) }) = &name {
+            return match self.in_job(&global.namespace, name, *key, *number) {
                 Err(_) if word.is_some_and(|word| word.may_be_alias) => {
                     Ok(Place(Location::Default))
                 }

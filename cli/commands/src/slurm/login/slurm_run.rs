@@ -42,7 +42,7 @@ impl Allocations {
         let name = Name::parse(text);
         let newest = self.newest(namespace, Some(&name))?;
         let named = match name.job {
-            Some(job) => Some(self.in_job(namespace, &name.name, job)?),
+            Some((key, number)) => Some(self.in_job(namespace, &name.name, key, number)?),
             None => self.in_own_job(namespace, text)?,
         };
         let found = match (named, &newest) {
