@@ -163,6 +163,24 @@ fn a_model_that_is_overwritten_during_its_run_is_refused() {
 }
 
 #[test]
+fn a_run_does_not_continue_from_weights_that_another_run_has_overwritten() {
+    let project =
+        Project::new("fit.sh", "[ $# = 2 ] && exec cat last.pt; echo $1 >last.pt; exit 3");
+    let fit = |options: &str, name: &str| {
+        let options = format!("{options} --no-install --restart-args=again");
+        muster(&project, &format!("run {options} -- sh fit.sh {name}"))
+    };
+    fit("--name first", "first");
+    fit("--name second", "second");
+
+    let refused = fit("--resume first", "first");
+    let remedy = "cp first:last.pt last.pt";
+    assert!(refused.code != 0 && refused.stderr.contains(remedy), "{refused:#?}");
+    muster(&project, remedy).ok();
+    assert!(fit("--resume first", "first").ok().stdout.ends_with("first\n"));
+}
+
+#[test]
 fn an_edit_during_a_program_that_is_not_observed_makes_its_code_uncertain() {
     let project = Project::new("fit.sh", "touch .started; until [ -e .go ]; do sleep 0.01; done");
     project.write("config.yaml", "lr: 1");

@@ -214,7 +214,8 @@ impl Runtime for ProcessRuntime {
         // A copy belongs to the job, whichever of its replicas have run here.
         let is_safe = directory::is_safe_component(&query.job.0);
         if !is_safe || !data.folder_of(&query.job).exists() {
-            self.shared.logs(query)?;
+            // A generation that could not be started has no log, and leaves the earlier files.
+            self.shared.logs(&LogQuery { generation: None, ..query.clone() })?;
         }
         isolation::working_folder(&self.shared, &query.job, submitted).map_err(LogError::Folder)
     }

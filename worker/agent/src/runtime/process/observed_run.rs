@@ -5,6 +5,7 @@
 
 mod code;
 mod copies;
+pub(super) mod foreign_weights;
 mod inputs;
 mod ledger;
 mod list;

@@ -29,7 +29,7 @@ use super::kept_tmp;
 use super::kernels;
 use super::merge;
 use super::models;
-use super::observed_run::Watch;
+use super::observed_run::{Watch, foreign_weights};
 use super::prepare::{self, Environments, Purpose, StartedShim};
 use super::sent_matches;
 use super::set_aside;
@@ -303,6 +303,7 @@ impl Replica {
             order = None;
         }
 
+        foreign_weights::refuse(&self.shared, &spec, owner).await?;
         folder::reopen(&self.shared, &spec).await?;
         let spec = set_aside::protect_files(&self.shared, self.key, spec, owner).await?;
         let submitted = spec.submit_dir.clone();
