@@ -3,6 +3,8 @@
 //! This happens when the generation starts. All nodes have merged their files by then, and a merge
 //! keeps the modification times of files, so all replicas choose the same match.
 
+mod interrupted;
+
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -58,12 +60,20 @@ impl Supervisor {
             *word = expand(word, |name| value_of(&program.environment, name));
         }
         let scope = PatternScope::of(&self.launch.spec.role.pod.annotations).unwrap_or_default();
-        let mut unmatched = Vec::new();
+        let mut notices = Vec::new();
         let mut failure = None;
         let find = |pattern: &str| {
             match newest(Path::new(&program.directory), pattern, &scope) {
-                Ok(Some(path)) => return Some(path),
-                Ok(None) => unmatched.push(pattern.to_owned()),
+                Ok(Some(Choice { path, skipped })) => {
+                    notices.extend(skipped.map(|skipped| {
+                        format!("{skipped} was not written completely, so the program gets {path}")
+                    }));
+                    return Some(path);
+                }
+                Ok(None) => notices.push(format!(
+                    "nothing that the job has written matches {pattern}, so that argument is \
+                     left out"
+                )),
                 Err(error) => failure = Some(format!("cannot search for {pattern}: {error}")),
             }
             None
@@ -72,10 +82,8 @@ impl Supervisor {
         if let Some(failure) = failure {
             return Err(Failure::transient(failure));
         }
-        for pattern in unmatched {
-            self.control.notice(format!(
-                "nothing that the job has written matches {pattern}, so that argument is left out"
-            ));
+        for text in notices {
+            self.control.notice(text);
         }
         words.map_err(|error| {
             Failure::transient(format!("cannot enter the mount namespace: {error}"))
@@ -83,8 +91,31 @@ impl Supervisor {
     }
 }
 
-/// Returns the match that the job has written last.
-fn newest(directory: &Path, pattern: &str, scope: &PatternScope) -> io::Result<Option<String>> {
+/// The match that a program gets.
+#[derive(Debug)]
+struct Choice {
+    path: String,
+    /// The newest match, if that is another one.
+    skipped: Option<String>,
+}
+
+/// Returns the last match that the job has written completely. If there is none, the program gets
+/// the last one anyway, because it might overwrite its other files if it started over.
+fn newest(directory: &Path, pattern: &str, scope: &PatternScope) -> io::Result<Option<Choice>> {
+    let all = matches(directory, pattern, scope)?;
+    let Some(last) = all.first() else { return Ok(None) };
+    for (index, path) in all.iter().enumerate() {
+        let previous = all.get(index + 1).map(|previous| directory.join(previous));
+        if !interrupted::is_incomplete(&directory.join(path), previous.as_deref())? {
+            let skipped = (index > 0).then(|| last.clone());
+            return Ok(Some(Choice { path: path.clone(), skipped }));
+        }
+    }
+    Ok(Some(Choice { path: last.clone(), skipped: None }))
+}
+
+/// Returns the matches that the job has written, the newest first.
+fn matches(directory: &Path, pattern: &str, scope: &PatternScope) -> io::Result<Vec<String>> {
     let mut paths = vec![PathBuf::new()];
     for part in Path::new(pattern).iter().filter_map(|part| part.to_str()) {
         for parent in std::mem::take(&mut paths) {
@@ -98,14 +129,15 @@ fn newest(directory: &Path, pattern: &str, scope: &PatternScope) -> io::Result<O
         }
     }
 
-    let mut latest = None;
+    let mut written = Vec::new();
     for path in paths {
         if let Some(time) = last_write(&directory.join(&path), scope, MAX_DEPTH)? {
             // On a file system with coarse times, checkpoint-1000 follows checkpoint-900.
-            latest = latest.max(Some((time, path.as_os_str().len(), path)));
+            written.push((time, path.as_os_str().len(), path));
         }
     }
-    Ok(latest.map(|(_, _, path)| path.to_string_lossy().into_owned()))
+    written.sort();
+    Ok(written.into_iter().rev().map(|(_, _, path)| path.to_string_lossy().into_owned()).collect())
 }
 
 /// Returns when the job last wrote a file at or below `path`. The time of a directory itself only
@@ -163,11 +195,35 @@ mod tests {
         fs::create_dir(folder.path().join("out/c-1100")).unwrap();
         let scope = PatternScope { since: Timestamp(10_000), sent_times: [30_000_000_000].into() };
 
-        let find = |pattern| newest(folder.path(), pattern, &scope).unwrap();
+        let find = |pattern| newest(folder.path(), pattern, &scope).unwrap().map(|it| it.path);
         assert_eq!(find("out/c-*").as_deref(), Some("out/c-1000"));
         assert_eq!(find("*/c-9*/state").as_deref(), Some("out/c-900/state"));
         assert_eq!(find("out/c-5*"), None);
         assert_eq!(find("out/*/state/*"), None);
         assert!(newest(folder.path(), &"n".repeat(300), &scope).is_err());
+    }
+
+    #[test]
+    fn a_match_whose_save_was_interrupted_is_chosen_only_if_there_is_no_other() {
+        let folder = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let path = folder.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        };
+        let find = || newest(folder.path(), "c-*", &PatternScope::default()).unwrap().unwrap();
+
+        write("c-1/model", "weights");
+        write("c-1/state.json", "{");
+        assert_eq!(find().path, "c-1");
+        write("c-1/state.json", "{}");
+        write("c-2/model", "weights");
+        assert_eq!(find().path, "c-1");
+        for unfinished in ["", "{\"step\": 2"] {
+            write("c-2/state.json", unfinished);
+            assert_eq!(find().skipped.as_deref(), Some("c-2"));
+        }
+        write("c-2/state.json", "{\"loss\": NaN}");
+        assert_eq!(find().path, "c-2");
     }
 }
