@@ -1,5 +1,6 @@
 import argparse
 import pickle
+import time
 from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
@@ -9,6 +10,7 @@ import pytest
 from _muster_hooks.auto_resume import joining, record, support
 from _muster_hooks.auto_resume.lightning_files import written_after
 from _muster_hooks.auto_resume.record import Facts, Record
+from _muster_hooks.auto_resume.timestamps import differs_by_later_time
 from muster import Error
 from muster._patches import replaced
 from muster._ranks import Ranks
@@ -36,6 +38,22 @@ def test_a_training_that_the_script_may_have_skipped_has_to_be_equal(change):
     assert not continues(change, is_finished=True)
     assert not continues(change, is_finished=True, has_other_command=True)
     assert not continues(change, call=1)
+
+
+@pytest.mark.parametrize("pattern", ["out/%Y-%m-%d/%H-%M-%S", "run_%Y%m%d_%H%M", "a7/%s/b"])
+def test_a_folder_is_the_same_if_it_is_named_after_the_time_of_each_start(pattern):
+    now = time.time()
+    saved_at = now - 86_400
+
+    def name(moment):
+        return time.strftime(pattern, time.localtime(moment))
+
+    earlier = name(saved_at - 86_400)
+    assert differs_by_later_time(name(now), earlier, saved_at)
+    assert not differs_by_later_time(f"{name(now)}-b", earlier, saved_at)
+    # These name something else, such as the day of the data.
+    assert not differs_by_later_time(name(saved_at - 2 * 86_400), earlier, saved_at)
+    assert not differs_by_later_time(name(now + 86_400), earlier, saved_at)
 
 
 def test_the_training_of_a_program_that_has_ended_can_be_extended():

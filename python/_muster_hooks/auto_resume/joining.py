@@ -8,6 +8,7 @@ import shutil
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,7 @@ from muster._ranks import Ranks
 
 from .record import MIN_INTERVAL_SECONDS, Facts, Record, continues, describe_difference
 from .support import notify, refuse
+from .timestamps import differs_by_later_time
 
 FOLDER_VARIABLE = "MUSTER_CHECKPOINT_FOLDER"
 EVERY_VARIABLE = "MUSTER_CHECKPOINT_EVERY"
@@ -190,6 +192,8 @@ def _find(own: Record, ranks: Ranks) -> Training | None:
 
         saved = Record.load(resume)
         has_other_command, has_ended = _compare_programs(resume, session.selection.identity)
+        if saved and _has_new_timestamp(own, saved, resume):
+            saved.facts = replace(saved.facts, folder=own.facts.folder)
         is_continued = saved and continues(own, saved, has_other_command, has_ended)
         if values_of_all_ranks(is_continued)[0] and saved:
             which = f"training {own.call + 1} of this process" if own.call else "the training"
@@ -197,6 +201,14 @@ def _find(own: Record, ranks: Ranks) -> Training | None:
             ranks.warn(f"{which} continues after step {resume.step}{note}")
             return Training(resume, Record(**{**vars(saved), "facts": own.facts, "call": own.call}))
         others.append(f"{resume.folder.parent.name} {describe_difference(own, saved)}")
+
+
+def _has_new_timestamp(own: Record, saved: Record, resume: Checkpoint) -> bool:
+    """Whether the script has named the same output folder after the time of this start."""
+    description = read_description(resume.folder)
+    if not description:
+        return False
+    return differs_by_later_time(own.facts.folder, saved.facts.folder, description["written"])
 
 
 def _compare_programs(resume: Checkpoint, identity: dict[str, Any]) -> tuple[bool, bool]:
