@@ -34,6 +34,8 @@ class NewCheckpoint:
         self._futures = Futures()
         # A callback sets this for a requested checkpoint, whose files no script expects.
         self._prefers_background = False
+        # Whether the weights were finite when the block began, if they are observed.
+        self._weights: str | None = None
         self._is_open = True
         self._is_committed = False
 

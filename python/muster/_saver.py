@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
@@ -94,6 +95,7 @@ class Saver:
         folder = self._folders.staging(checkpoint)
         self._current = new = NewCheckpoint(step, folder, self, checkpoint)
         try:
+            new._weights = _check_weights()
             yield new
             new._is_open = False
             is_shared_folder = not self._has_copier()
@@ -109,7 +111,7 @@ class Saver:
             new._is_open = False
             self._fail(connection, new, error)
             raise
-        reply = connection.call({"done": asdict(shards)} if shards else {"defer": {}})
+        reply = connection.call(_done(new, shards) if shards else {"defer": {}})
         if shards and reply["reply"] != "pending":
             self._apply_outcome(new, shards, reply)
         else:
@@ -168,7 +170,7 @@ class Saver:
                 self._warn_aborted(new, describe(error), in_every_process=True)
                 self._fail(self._background, new, error)
             else:
-                self._apply_outcome(new, shards, self._background.call({"done": asdict(shards)}))
+                self._apply_outcome(new, shards, self._background.call(_done(new, shards)))
 
     def _fail(self, connection: Connection, new: NewCheckpoint, error: BaseException) -> None:
         if is_disk_full(error, self._folders.root):
@@ -301,3 +303,16 @@ class Saver:
                 f"this node does not see what rank 0 has written to {self._folders.root}, so the "
                 "job may be unable to resume; give muster.init() a shared folder, or `upload`"
             )
+
+
+def _check_weights() -> str | None:
+    """Only the observer of a training with torch knows its weights."""
+    hooks = sys.modules.get("_muster_hooks.observer.hooks")
+    # An installed module may be newer than the agent's hooks.
+    check = getattr(hooks, "check_weights", None)
+    return check() if check else None
+
+
+def _done(new: NewCheckpoint, shards: Shards) -> Message:
+    weights = {"weights": new._weights} if new._weights else {}
+    return {"done": {**asdict(shards), **weights}}

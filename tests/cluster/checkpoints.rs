@@ -3,6 +3,7 @@
 mod background;
 mod barriers;
 mod diagnosis;
+mod divergence;
 mod endings;
 mod faults;
 mod folders;

@@ -91,7 +91,7 @@ fn no_observe_keeps_all_of_musters_code_out_of_the_program() {
     let hooks = trials.map(|trial| &trial["status"]["observation"]["metrics"][0]["latest"]);
     assert_eq!(Vec::from_iter(hooks), ["0", "0"]);
 
-    for option in ["--auto-resume", "--hang-after=5m"] {
+    for option in ["--auto-resume", "--hang-after=5m", "--fail-on=NotFinite"] {
         let refused = muster(&format!("run --no-observe {option}"));
         assert!(refused.code == 2 && refused.stderr.contains("--no-observe"), "{refused:#?}");
     }
@@ -146,6 +146,7 @@ fn wrong_results_of_short_runs_and_a_slow_rank_are_found() {
         ("same-data", "SameData"),
         ("no-group", "SmallerGroup"),
         ("own-group", "SmallerGroup"),
+        ("no-gradient", "WeightsUnchanged"),
     ] {
         instance.submit(faulty("python", fault)).ok();
         instance.wait_for_phase(fault, "Succeeded");

@@ -13,7 +13,7 @@ from torch.utils.data import DataLoader
 
 FAULT = sys.argv[1]
 FAULTY_STEP = 30
-ENDS = FAULT in ("nan", "diverged", "same-data", "no-group", "own-group")
+ENDS = FAULT in ("nan", "diverged", "same-data", "no-group", "own-group", "no-gradient")
 
 
 class Samples:
@@ -52,6 +52,8 @@ def train():
         time.sleep(0.1 if FAULT == "slow" and RANK == 1 else 0.005)
         optimizer.zero_grad()
         model(batch).square().mean().backward()
+        if FAULT == "no-gradient":
+            optimizer.zero_grad()
         optimizer.step()
 
 

@@ -50,6 +50,22 @@ def train(model, optimizer, data=None, step=None):
     return model
 
 
+# This is first, because only the steps before a process's first gradient can be `WeightsUnchanged`.
+@training
+def partly_frozen_with_a_rate_of_zero_and_skipped_steps():
+    model = network()
+    model[0].requires_grad_(False)
+    model = DDP(model)
+    optimizer = torch.optim.SGD(model.parameters(), lr=0)
+    scaler = torch.amp.GradScaler("cpu", init_scale=2.0**127)
+    for batch in batches():
+        optimizer.zero_grad()
+        scaler.scale(1e6 * model(batch).square().mean()).backward()
+        scaler.step(optimizer)
+        scaler.update()
+    return model
+
+
 @training
 def saving_whole_models():
     model = DDP(network())

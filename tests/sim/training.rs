@@ -278,7 +278,7 @@ impl Program {
                 let sum = own.try_fold(Shards::default(), |sum, rank| {
                     files.is_whole(ReplicaId { rank, ..id }, checkpoint).then(|| sum.plus(SHARD))
                 });
-                Some(sum.map_or_else(|| Call::Failed("torn".into()), Call::Done))
+                Some(sum.map_or_else(|| Call::Failed("torn".into()), |sum| Call::Done(sum.into())))
             }
             // Failures during a recovery are the rare ones that matter.
             Next::Wait if is_recovering && rng.hits(rarely(200)) => Some(Call::Broken {}),
@@ -307,7 +307,7 @@ impl Program {
                     checkpoint,
                     files.committed.is_empty() || !rng.hits(rarely(1500)),
                 );
-                Some(Call::Done(SHARD))
+                Some(Call::Done(SHARD.into()))
             }
             Next::Step | Next::Wait => None,
         }

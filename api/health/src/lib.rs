@@ -104,6 +104,19 @@ pub struct Signals {
     pub unshared_folder: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub framework_steps: Option<FrameworkSteps>,
+    /// The steps of its optimizer, while none of them has had a gradient to apply. Otherwise 0.
+    pub steps_without_gradient: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resume_difference: Option<ResumeDifference>,
+}
+
+/// How a step after a restart differs from the same step before it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResumeDifference {
+    /// The step, as the framework counts it.
+    pub step: u64,
+    /// What differs, such as `its batch and its loss`.
+    pub subject: String,
 }
 
 /// The steps of the current training, as Trainer or Lightning counts them.

@@ -7,7 +7,7 @@
 mod tests;
 
 use muster_model::annotations::{
-    HANG_AFTER, KEYS, Key, LAUNCHER, OBSERVE, PREFIX, Scope, ValueType,
+    FAIL_ON, HANG_AFTER, KEYS, Key, LAUNCHER, OBSERVE, PREFIX, Scope, ValueType,
 };
 
 use crate::parse::cursor::JsonCursor;
@@ -32,7 +32,7 @@ pub(crate) fn check(metadata: &JsonCursor<'_>, scopes: &[Scope], findings: &mut 
             Some(key) if !key.scopes.iter().any(|scope| scopes.contains(scope)) => {
                 Some(misplaced(key))
             }
-            Some(key) if key.name == HANG_AFTER && is_unobserved(metadata) => {
+            Some(key) if [HANG_AFTER, FAIL_ON].contains(&key.name) && is_unobserved(metadata) => {
                 Some(format!("has no effect, because {OBSERVE} is false"))
             }
             Some(key) => value.text().and_then(|text| unusable(key, text)),

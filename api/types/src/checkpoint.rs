@@ -87,6 +87,25 @@ impl Shards {
     }
 }
 
+/// Whether the weights of a training were finite when it saved them. Of the values of several
+/// processes, the greatest holds for all of them together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Finiteness {
+    Finite,
+    /// A process has not checked its weights.
+    #[default]
+    Unknown,
+    NotFinite,
+}
+
+impl Finiteness {
+    /// Whether this is the default, which is not stored.
+    pub fn is_unknown(&self) -> bool {
+        *self == Self::Unknown
+    }
+}
+
 /// A checkpoint that every rank has acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
@@ -106,6 +125,8 @@ pub struct Checkpoint {
     /// The names of the pins that hold it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pins: Vec<String>,
+    #[serde(default, skip_serializing_if = "Finiteness::is_unknown")]
+    pub weights: Finiteness,
 }
 
 /// A replica's acknowledgement that it has written or verified its shards of a checkpoint.

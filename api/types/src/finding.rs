@@ -22,10 +22,12 @@ pub enum FindingKind {
     SameData,
     SmallerGroup,
     SeparateFolders,
+    ResumeDiffers,
+    WeightsUnchanged,
 }
 
 impl FindingKind {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Deadlock,
         Self::RankStopped,
         Self::Stalled,
@@ -35,11 +37,21 @@ impl FindingKind {
         Self::SameData,
         Self::SmallerGroup,
         Self::SeparateFolders,
+        Self::ResumeDiffers,
+        Self::WeightsUnchanged,
     ];
 
     /// Returns the kind with this name, which is also the reason of its event.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.as_str() == name)
+    }
+
+    /// Parses names in any case that are separated by commas. Returns `None` if one is unknown.
+    pub fn parse_list(text: &str) -> Option<Vec<Self>> {
+        let parse = |name: &str| {
+            Self::ALL.into_iter().find(|kind| kind.as_str().eq_ignore_ascii_case(name.trim()))
+        };
+        text.split(',').map(parse).collect()
     }
 
     /// The name, such as `Deadlock`.
@@ -54,6 +66,8 @@ impl FindingKind {
             Self::SameData => "SameData",
             Self::SmallerGroup => "SmallerGroup",
             Self::SeparateFolders => "SeparateFolders",
+            Self::ResumeDiffers => "ResumeDiffers",
+            Self::WeightsUnchanged => "WeightsUnchanged",
         }
     }
 
@@ -69,6 +83,8 @@ impl FindingKind {
             Self::SameData => "the ranks train on the same data",
             Self::SmallerGroup => "the ranks do not all train together",
             Self::SeparateFolders => "the nodes do not share the folder of the best model",
+            Self::ResumeDiffers => "the resumed training differs from the interrupted one",
+            Self::WeightsUnchanged => "the optimizer changes no weight",
         }
     }
 

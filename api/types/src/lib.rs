@@ -100,7 +100,7 @@ pub use address::{
 };
 pub use allocation_end::AllocationEnd;
 pub use array_indexes::{ArrayIndexes, ArrayIndexesError, MAX_REPLICAS};
-pub use checkpoint::{Ack, Checkpoint, CheckpointId, NoCheckpoint, Shards};
+pub use checkpoint::{Ack, Checkpoint, CheckpointId, Finiteness, NoCheckpoint, Shards};
 pub use condition::{Condition, ConditionType, Conditions};
 pub use container::{
     ContainerSpec, EnvFrom, EnvSource, EnvVar, FieldFile, HostPathKind, KeyPath, PodSpec, PortSpec,

@@ -8,6 +8,8 @@ use crate::ids::Generation;
 
 /// Limit for the pins of a job.
 pub const MAX_PINS: usize = 16;
+/// The pin that Muster puts on the last checkpoint with finite weights, once a training diverges.
+pub const LAST_FINITE: &str = "last-finite";
 const MAX_NAME_BYTES: usize = 63;
 
 /// A pin and the checkpoint that it holds.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checkpoint::{Ack, Checkpoint, CheckpointId};
+use crate::checkpoint::{Ack, Checkpoint, CheckpointId, Finiteness};
 use crate::copies::{CopiesOrder, CopiesReport, Found};
 use crate::curve::Curves;
 use crate::ids::{Fence, SaveId, TrainingStep};
@@ -92,8 +92,12 @@ pub struct TrainingReport {
     pub verified: Option<Ack>,
     /// The replica's acknowledgement of the newest checkpoint.
     pub saved: Option<Ack>,
+    /// The weights of the replica's processes in that checkpoint.
+    pub saved_weights: Finiteness,
     /// The newest checkpoint that a process finishes in the background.
     pub deferred: Option<CheckpointId>,
+    /// The newest such checkpoint after which a process has trained on, because it knew of no stop.
+    pub continued_after: Option<CheckpointId>,
     /// The changes of pins that the coordinator has not confirmed, the oldest first.
     pub pins: Vec<PinRequest>,
     /// The replica's response to a checkpoint request.

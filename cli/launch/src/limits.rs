@@ -12,6 +12,8 @@ pub struct Limits {
     pub(crate) signal: Option<EarlySignal>,
     pub(crate) restarts: Option<u32>,
     pub(crate) hang_after: Option<String>,
+    /// The findings at which it fails, separated by commas.
+    pub(crate) fail_on: Option<String>,
     pub(crate) restart_arguments: Option<String>,
     pub auto_resumes: bool,
     /// Whether restarts repeat the imports.
@@ -62,6 +64,12 @@ impl Limits {
             problems.push(format!("--hang-after {text}: {error}"));
         }
 
+        for text in &flags.fail_on {
+            if let Err(error) = ValueType::Findings.canonical(text) {
+                problems.push(format!("--fail-on {text}: {error}"));
+            }
+        }
+
         let restart_arguments = flags.restart_args.clone();
         if let Some(line) = &restart_arguments
             && let Err(error) = line.parse::<RestartArguments>()
@@ -74,6 +82,7 @@ impl Limits {
             signal,
             restarts: flags.max_restarts,
             hang_after: flags.hang_after.clone(),
+            fail_on: (!flags.fail_on.is_empty()).then(|| flags.fail_on.join(",")),
             // A standby also needs a hook in the program, to learn its imports.
             restarts_cold: flags.no_warm_start || flags.no_observe,
             is_unobserved: flags.no_observe,

@@ -2,8 +2,9 @@
 //! which the agent starts the processes, an Indexed Job for an array, or a RayJob.
 
 use muster_model::annotations::{
-    AUTO_RESUME, FOLDER, GPU_FRACTION, HANG_AFTER, LAUNCHER, OBSERVE, ORIGIN, RESTART_ARGS, RUN,
-    SIGNAL, SPREAD, SUBMIT_DIR, TMP_INPUTS, TORCHRUN_ENV, WARM, WORKSPACE, Workspace,
+    AUTO_RESUME, FAIL_ON, FOLDER, GPU_FRACTION, HANG_AFTER, LAUNCHER, OBSERVE, ORIGIN,
+    RESTART_ARGS, RUN, SIGNAL, SPREAD, SUBMIT_DIR, TMP_INPUTS, TORCHRUN_ENV, WARM, WORKSPACE,
+    Workspace,
 };
 use muster_model::{JobOrigin, Metadata, ObjectMeta, show_gpu_millis};
 use serde_json::{Map, Value, json};
@@ -255,6 +256,9 @@ impl TrainingSpec {
         }
         if let Some(time) = &self.limits.hang_after {
             template.set_annotation(HANG_AFTER, time.as_str());
+        }
+        if let Some(kinds) = &self.limits.fail_on {
+            template.set_annotation(FAIL_ON, kinds.as_str());
         }
         if self.limits.auto_resumes {
             template.set_annotation(AUTO_RESUME, "true");

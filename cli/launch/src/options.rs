@@ -124,6 +124,9 @@ pub struct Program {
     /// counts as a failure. [default: only warn]
     #[arg(long, value_name = "TIME", conflicts_with = "pty")]
     pub hang_after: Option<String>,
+    /// Fail the job, without a restart, at any of these findings: NotFinite,Deadlock.
+    #[arg(long, value_name = "FINDINGS", conflicts_with = "array")]
+    pub fail_on: Vec<String>,
     /// Save the training of an unmodified Trainer or Lightning script, and continue it after any
     /// restart.
     #[arg(long, conflicts_with_all = ["array", "pty", "ray"])]
@@ -137,7 +140,7 @@ pub struct Program {
     pub no_warm_start: bool,
     /// Run none of Muster's code inside the program, to rule it out as a cause of a problem. The
     /// job then has no findings, warm restarts or record of the files that it reads and writes.
-    #[arg(long, conflicts_with_all = ["auto_resume", "hang_after"])]
+    #[arg(long, conflicts_with_all = ["auto_resume", "fail_on", "hang_after"])]
     pub no_observe: bool,
     /// Run the program once for each index, which it finds in MUSTER_ARRAY_INDEX: 0-99, 1,3,7 or
     /// 0-90:10. With %8 at the end, at most 8 run at a time.

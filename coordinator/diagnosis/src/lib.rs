@@ -7,6 +7,7 @@ mod deadlock;
 mod evidence;
 mod ranks;
 pub mod reports;
+mod resume;
 mod setup;
 mod slow;
 mod stuck;
@@ -68,6 +69,8 @@ pub fn judge(gang: &Gang<'_>) -> Verdict {
         weights::not_finite(gang, &ranks),
         weights::diverged(&ranks),
         weights::same_data(&ranks),
+        weights::unchanged(&ranks),
+        resume::differs(&ranks),
         setup::smaller_group(gang, &ranks),
         setup::separate_folders(&ranks),
     ];

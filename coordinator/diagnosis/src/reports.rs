@@ -276,6 +276,7 @@ impl GangReports {
             has_terminal: commands.any(|command| *command == PLACEHOLDER_COMMAND),
             hang_after: state.hang_after(job),
         });
+        verdict.findings.retain(|finding| state.meta().level.supports_finding(finding.kind));
         // The ranks that seem stuck may be waiting for one that is missing.
         verdict.findings.retain(|finding| is_complete || finding.kind.is_about_result());
 

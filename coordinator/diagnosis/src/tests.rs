@@ -419,3 +419,14 @@ fn wrong_results_are_found_after_the_processes_have_ended() {
     }
     assert_eq!(found(&ranks), [(NotFinite, None), (SeparateFolders, Some(1))]);
 }
+
+#[test]
+fn unchanged_weights_need_many_steps_without_a_gradient_in_all_ranks() {
+    for (steps, is_found) in [([20, 25], true), ([19, 25], false), ([0, 100], false)] {
+        let mut ranks = training(2);
+        for (rank, steps) in ranks.iter_mut().zip(steps) {
+            rank.signals.steps_without_gradient = steps;
+        }
+        assert_eq!(!found(&ranks).is_empty(), is_found, "{steps:?}");
+    }
+}

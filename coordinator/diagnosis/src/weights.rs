@@ -13,6 +13,8 @@ use crate::ranks::{Process, Ranks};
 const FINGERPRINT_TOLERANCE: u64 = 1_000_000;
 const DIVERGED_SAMPLES: usize = 2;
 const SAME_DATA_SAMPLES: usize = 3;
+/// A program may step its optimizer a few times before it trains, to set up its state.
+const MIN_STEPS_WITHOUT_GRADIENT: u64 = 20;
 
 pub(crate) fn not_finite(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Finding> {
     let advice = "The result is unusable. Check the initialization and the data, lower the learning rate, \
@@ -47,6 +49,25 @@ pub(crate) fn not_finite(gang: &Gang<'_>, ranks: &Ranks<'_>) -> Option<Finding> 
             place: None,
         };
         Some(finding(format!("`{}` stays NaN or infinite", loss.curve), vec![row]))
+    })
+}
+
+/// Needs all ranks, because one of them may hold only frozen parts of a model.
+pub(crate) fn unchanged(ranks: &Ranks<'_>) -> Option<Finding> {
+    let steps = ranks.all.iter().map(|it| it.signals.steps_without_gradient).min()?;
+    if !ranks.is_one_training || steps < MIN_STEPS_WITHOUT_GRADIENT {
+        return None;
+    }
+    let fact = Fact::new("has no gradient for any parameter of the optimizer");
+    let facts = ranks.all.iter().map(|process| (*process, fact.clone()));
+    Some(Finding {
+        kind: FindingKind::WeightsUnchanged,
+        summary: format!("the optimizer has changed no weight in {steps} steps"),
+        evidence: evidence::rows(evidence::group(facts)),
+        advice: "Check that it has the parameters of the model that is trained, that they are not \
+                 all frozen, and that `backward()` runs between `zero_grad()` and `step()`."
+            .into(),
+        replica: None,
     })
 }
 

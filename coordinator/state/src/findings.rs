@@ -6,17 +6,17 @@
 
 use muster_model::finding::{Finding, FindingKind, FindingPhase, JobFinding};
 use muster_model::{
-    ExitStatus, Fence, GangPhase, JobId, Millis, Rank, ReplicaId, Severity, Timestamp,
+    ExitStatus, Fence, GangPhase, JobId, JobPhase, Millis, Rank, ReplicaId, Severity, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::command::Accepted;
 use crate::draft::Draft;
 use crate::level::Feature;
-use crate::lifecycle::array;
+use crate::lifecycle::{self, array};
 use crate::record::{Failure, Job, JobStatus};
 use crate::state::State;
-use crate::{notifications, training};
+use crate::{messages, notifications, training};
 
 const MAX_RECORDS: usize = 32;
 /// A finding lasts at least this long. The time doubles whenever it returns, which limits the
@@ -186,7 +186,11 @@ pub(crate) fn decide(draft: &mut Draft<'_>, judgement: &Judgement) -> Accepted {
 
     let is_running = state.is_running(job, index);
     let mut records = draft.expect_status(job).findings.clone();
-    for kind in FindingKind::ALL.into_iter().filter(|kind| is_running || kind.is_about_result()) {
+    let level = state.meta().level;
+    let applies = |kind: &FindingKind| {
+        level.supports_finding(*kind) && (is_running || kind.is_about_result())
+    };
+    for kind in FindingKind::ALL.into_iter().filter(applies) {
         update(draft, &mut records, judgement, kind);
     }
     if draft.supports(Feature::FindingsOfWeights) {
@@ -197,13 +201,41 @@ pub(crate) fn decide(draft: &mut Draft<'_>, judgement: &Judgement) -> Accepted {
     let status = JobStatus { findings: records, ..draft.expect_status(job).clone() };
     draft.set_status(job, Some(status));
 
-    if let Some(limit) = state.hang_after(job)
+    let mut found = judgement.findings.iter().map(|finding| finding.kind).filter(applies);
+    if let Some(kind) = found.find(|kind| fails_at(draft, job, *kind)) {
+        let message = messages::failed_at_finding(draft, job, kind);
+        lifecycle::fail(draft, job, message);
+    } else if let Some(limit) = state.hang_after(job)
         && judgement.must_restart
         && is_running
     {
         restart(draft, judgement, limit);
     }
     Accepted::Done
+}
+
+/// Returns the findings that a job names in `fail-on`.
+fn fatal_kinds(job: &Job) -> impl Iterator<Item = FindingKind> {
+    job.gang.roles.iter().filter_map(|role| role.pod.options().fail_on()).flatten()
+}
+
+/// Whether a finding ends a job. One that has already ended, or is being stopped by its user, is
+/// left as it is.
+fn fails_at(draft: &Draft<'_>, id: JobId, kind: FindingKind) -> bool {
+    let job = draft.expect_job(id);
+    let phase = draft.expect_status(id).phase;
+    draft.supports(Feature::FailureAtFindings)
+        && !phase.is_final()
+        && phase != JobPhase::Suspended
+        && job.deleting.is_none()
+        && fatal_kinds(job).any(|fatal| fatal == kind)
+}
+
+/// Warns if `fail-on` has no effect yet. Called when a generation's processes start.
+pub(crate) fn warn_of_old_members(draft: &mut Draft<'_>, job: JobId) {
+    if fatal_kinds(draft.expect_job(job)).next().is_some() {
+        draft.supports_or_warn(job, Feature::FailureAtFindings);
+    }
 }
 
 /// Begins, ends or replaces the finding of one kind.
@@ -265,7 +297,14 @@ fn begin(
     }
 
     let phase = FindingPhase::Current;
-    let finding = finding.clone().sanitized();
+    let mut finding = finding.clone();
+    if kind == FindingKind::NotFinite
+        && let Some(step) = training::pin_last_finite(draft, id)
+    {
+        let way_back = messages::last_finite_advice(draft, id, step);
+        finding.advice = format!("{} {way_back}", finding.advice);
+    }
+    let finding = finding.sanitized();
     let record =
         FindingRecord { finding, index, fence, since: draft.now, phase, is_about_weights: false };
     let shown = record.shown(job, phase);

@@ -11,6 +11,7 @@
 
 use std::fmt;
 
+use muster_model::finding::FindingKind;
 use muster_model::{GangSpec, Reason, ResourceName, SchedulingPolicy, SuccessRule};
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +54,14 @@ impl Level {
     /// Whether members at this level can read what the feature writes.
     pub fn supports(self, feature: Feature) -> bool {
         self >= feature.level()
+    }
+
+    /// Whether members at this level can read a finding of this kind.
+    pub fn supports_finding(self, kind: FindingKind) -> bool {
+        self.supports(match kind {
+            FindingKind::ResumeDiffers | FindingKind::WeightsUnchanged => Feature::FindingsOfSteps,
+            _ => Feature::Findings,
+        })
     }
 
     /// Refuses a member whose version cannot read the records of this level.
@@ -178,12 +187,18 @@ pub enum Feature {
     ExperimentControls,
     /// Pins, several checkpoints of one step, and barriers that ranks do not wait for.
     ExtendedCheckpoints,
+    /// Jobs that fail at a finding. Older members store the annotation, but ignore it.
+    FailureAtFindings,
     /// The list of a job's failed generations.
     FailureHistory,
     /// The findings of a job, and restarts because of them.
     Findings,
     /// Whether a finding `NotFinite` is about the weights, or only about a loss.
     FindingsOfWeights,
+    /// The findings `ResumeDiffers` and `WeightsUnchanged`.
+    FindingsOfSteps,
+    /// Whether the weights in a checkpoint are finite.
+    FiniteCheckpoints,
     /// The settings that the program of a run has parsed.
     ParsedSettings,
     /// The sizes, times and digests of the files that a run in place has read.
@@ -375,7 +390,10 @@ impl Feature {
             Self::EarlierClaimFiles
             | Self::SharedOutputs
             | Self::RunMarks
+            | Self::FailureAtFindings
             | Self::FindingsOfWeights
+            | Self::FindingsOfSteps
+            | Self::FiniteCheckpoints
             | Self::ParsedSettings
             | Self::InputDigests => Level::V0_7,
         }
@@ -435,6 +453,9 @@ impl fmt::Display for Feature {
             Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",
             Self::Findings => "findings and hang-after",
+            Self::FailureAtFindings => "fail-on",
+            Self::FindingsOfSteps => "the findings ResumeDiffers and WeightsUnchanged",
+            Self::FiniteCheckpoints => "a pin on its last finite checkpoint",
             Self::InputDigests => "the digests of the inputs of runs",
             Self::ParsedSettings => "the settings that programs have parsed",
             Self::FindingsOfWeights => "the exclusion of trials whose weights are not finite",

@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::annotations::RESTART_ARGS;
+use muster_model::annotations::{FAIL_ON, RESTART_ARGS};
+use muster_model::finding::FindingKind;
+use muster_model::pins::LAST_FINITE;
 use muster_model::{
     AfterStop, Cause, ConditionType, Exit, ExitStatus, GangSpec, GpuVendor, JobId, JobKey,
     JobOrigin, Millis, NodeId, NodeName, PreemptionCause, ReachedLimit, ReplicaId, RestartPolicy,
-    Severity, Slot, Victim,
+    Severity, Slot, TrainingStep, Victim,
 };
 
 use crate::draft::Draft;
@@ -465,6 +467,30 @@ pub(crate) fn deadline_passed(draft: &Draft<'_>, job: JobId) -> String {
     let step = spec.steps.as_ref().map(|_| format!(", in step {}", step_name(spec)));
     let step = step.unwrap_or_default();
     format!("{} was active for longer than {setting} ({length}){step}.", subject(draft, job))
+}
+
+pub(crate) fn failed_at_finding(draft: &Draft<'_>, job: JobId, kind: FindingKind) -> String {
+    let setting = origin(draft, job).choose(FAIL_ON, "--fail-on");
+    let headline = kind.headline();
+    format!("{} has the finding {kind}, which {setting} names: {headline}.", subject(draft, job))
+}
+
+/// Says how to continue from the last checkpoint with finite weights.
+pub(crate) fn last_finite_advice(draft: &Draft<'_>, job: JobId, step: TrainingStep) -> String {
+    let name = &draft.expect_job(job).key.name;
+    let command = match origin(draft, job) {
+        JobOrigin::Manifest => format!(
+            "remove the later ones with `muster checkpoints rm {name} STEP...`, and use `muster \
+             run --resume FILE`"
+        ),
+        JobOrigin::CommandLine => {
+            format!("repeat the command with `muster run --resume {name}:{LAST_FINITE}`")
+        }
+    };
+    format!(
+        "The checkpoint of step {step} has finite weights, and is pinned. To continue from it once \
+         the job has stopped, {command}."
+    )
 }
 
 /// Returns the name and the length of the time limit that ends a job.

@@ -23,8 +23,8 @@ mod timeline;
 
 use muster_model::copies::Durability;
 use muster_model::{
-    Ack, AfterStop, CheckpointId, GangPhase, JobId, JobPhase, Rank, Reason, ReplicaId,
-    TrainingReport, TrainingSettings,
+    Ack, AfterStop, CheckpointId, Finiteness, GangPhase, JobId, JobPhase, Rank, Reason, ReplicaId,
+    TrainingReport, TrainingSettings, TrainingStep,
 };
 
 pub(crate) use hang::{HANG_STOP_GRACE, restart_hung};
@@ -122,11 +122,12 @@ fn apply_progress(
 
         if edit.draft.supports(Feature::ExtendedCheckpoints) {
             edit.on_deferred(report.deferred);
+            edit.on_continued(report.continued_after);
             edit.on_pins_requested(&report.pins);
         }
 
         if let Some(ack) = &report.saved {
-            edit.on_saved(id.rank, ack);
+            edit.on_saved(id.rank, ack, report.saved_weights);
         }
         if let Some(offer) = report.offer {
             edit.on_offered(id.rank, offer);
@@ -135,7 +136,8 @@ fn apply_progress(
         if let Some(checkpoint) = report.missed {
             let reason = "it went on without saving; the program has to save when \
                 muster.should_save() says so";
-            edit.on_saved(id.rank, &Ack { checkpoint, shards: Err(reason.into()) });
+            let ack = Ack { checkpoint, shards: Err(reason.into()) };
+            edit.on_saved(id.rank, &ack, Finiteness::Unknown);
         }
 
         if report.step.is_some() && edit.training.scheduled.is_none() {
@@ -164,6 +166,7 @@ pub(crate) fn on_generation_preparing(draft: &mut Draft<'_>, job: JobId) {
 /// Called when a generation's processes start.
 pub(crate) fn on_generation_opened(draft: &mut Draft<'_>, job: JobId) {
     crate::auto_resume::warn_of_old_versions(draft, job);
+    crate::findings::warn_of_old_members(draft, job);
     edit(draft, job, |edit| match edit.draft.expect_status(job).phase {
         JobPhase::Restarting => edit.await_replicas(),
         // The program may have been replaced while the job was suspended.
@@ -272,6 +275,11 @@ pub(crate) fn pin_checkpoint(draft: &mut Draft<'_>, pin: &PinCheckpoint) -> Resu
     edit(draft, pin.job, |edit| edit.training.move_pin(&pin.name, pin.checkpoint))
         .unwrap_or(Ok(()))
         .map_err(|reason| Reason::CannotPin { reason })
+}
+
+/// Pins the newest checkpoint whose weights are known to be finite, and returns its step.
+pub(crate) fn pin_last_finite(draft: &mut Draft<'_>, job: JobId) -> Option<TrainingStep> {
+    edit(draft, job, |edit| edit.pin_last_finite()).flatten()
 }
 
 /// Removes checkpoints from the record. Unknown ids are ignored.

@@ -13,6 +13,8 @@ from muster._best_model import process_group
 from muster._connection import Connection, Error
 from muster._ranks import Ranks, is_first_in_replica
 
+from ..observer import hooks
+
 _MAX_NOTICE_CHARS = 200
 _notices: set[str] = set()
 
@@ -72,5 +74,7 @@ def report_resume_difference(step: int, differences: Sequence[str]) -> None:
     """
     *others, last = differences or ["its result"]
     listed = f"{', '.join(others)} and {last}" if others else last
+    # The first difference is the cause of any later ones.
+    hooks.facts.setdefault("resume_difference", {"step": step, "subject": listed})
     with suppress(OSError, ValueError):
         sys.stderr.write(f"muster: after the restart, step {step} differs in {listed}\n")

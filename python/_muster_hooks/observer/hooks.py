@@ -26,6 +26,21 @@ RECORDING_TORCH = (2, 16)
 
 # Further signals, which the attachments of the frameworks set.
 facts: dict[str, Any] = {}
+_observer: Observer | None = None
+
+
+def check_weights() -> str | None:
+    """Tells the module `muster` whether the weights that it is about to save are finite."""
+    if _observer is None or _observer.is_off:
+        return None
+    try:
+        finiteness: str | None = load("observer.weights").finiteness(_observer)
+    except Exception as error:
+        if is_from_signal_handler(error):
+            raise
+        report_failure("weights", error)
+        return None
+    return finiteness
 
 
 def note_step(step: int) -> None:
@@ -84,6 +99,10 @@ class Observer:
         # The optimizer whose calls count as steps, and the step at which each other one last ran.
         self.leader: Callable[[], Any] = nothing
         self._followers: dict[int, int] = {}
+        # All optimizers that have made a step, by their ids.
+        self.optimizers: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
+        # While this is false, every step is visited.
+        self.may_have_changed_weights = False
         # Until this step, the leader's calls need only be counted.
         self.next_visit = 0
         # The first DistributedDataParallel model whose weights the leader updates.
@@ -132,7 +151,7 @@ class Observer:
         is_compiling = self.torch.compiler.is_dynamo_compiling
         visit = self.guarded(self._visit)
 
-        def hook(optimizer: Any, _arguments: Any, keywords: Any) -> None:
+        def hook(optimizer: Any, arguments: Any, keywords: Any) -> None:
             if is_compiling():
                 return
             progress, model = self.progress, self.model()
@@ -142,7 +161,8 @@ class Observer:
                 progress.times[step % KEPT_STEPS] = monotonic()
                 progress.steps = step
             else:
-                visit(optimizer, keywords.get("closure") is not None)
+                closure = arguments[1] if len(arguments) > 1 else keywords.get("closure")
+                visit(optimizer, closure is not None)
 
         exclude_from_compiler(self.torch, hook)
         return hook
@@ -150,6 +170,9 @@ class Observer:
     def _visit(self, optimizer: Any, has_closure: bool) -> None:
         self._start_reporting()
         settings.note_step()
+        self.optimizers[id(optimizer)] = optimizer
+        if not self.may_have_changed_weights:
+            self.may_have_changed_weights = has_closure or may_change_weights(optimizer)
         progress = self.progress
         may_nest = (
             sum(hasattr(vars(it).get("step"), "hooked") for it in type(optimizer).__mro__) > 1
@@ -164,7 +187,7 @@ class Observer:
         if self.sampler is None:
             self.sampler = load("observer.samples").Sampler(self)
         next_visit = self.sampler.visit(optimizer, step, has_closure)
-        self.next_visit = 0 if may_nest else next_visit
+        self.next_visit = next_visit if self.may_have_changed_weights and not may_nest else 0
 
     def _leads(self, optimizer: Any) -> bool:
         """Several optimizers may make one step. One that is called twice in a row takes over."""
@@ -179,6 +202,15 @@ class Observer:
         self._followers.clear()
         self.leader = weakref.ref(optimizer)
         return True
+
+
+def may_change_weights(optimizer: Any) -> bool:
+    """torch's optimizers skip a parameter without a gradient. Others may need none."""
+    is_plain = type(optimizer).__module__.startswith("torch.optim.")
+    # The optimizer's own hooks run after this one, and may supply the gradients.
+    if not is_plain or optimizer._optimizer_step_pre_hooks:
+        return True
+    return any(it.grad is not None for group in optimizer.param_groups for it in group["params"])
 
 
 def is_nested(optimizer: Any) -> bool:
@@ -215,10 +247,11 @@ def exclude_from_compiler(torch: Any, function: Callable[..., Any]) -> None:
 
 
 def attach(torch: Any) -> None:
+    global _observer
     version = tuple(int(part) for part in str(torch.__version__).split(".")[:2])
     if version < OLDEST_TORCH:
         raise UnsupportedVersion
-    observer = Observer(torch)
+    _observer = observer = Observer(torch)
     os.register_at_fork(after_in_child=observer.reset)
 
     # `torch.optim` does not keep its submodules as attributes.

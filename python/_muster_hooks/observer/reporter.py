@@ -169,6 +169,7 @@ class Reporter:
         return {
             **self._membership(),
             "steps": steps,
+            "steps_without_gradient": 0 if self._observer.may_have_changed_weights else steps,
             "since_step": int((now - progress.time_of(steps)) * 1000),
             "longest_gap": int(self._waiting.longest_step * 1000),
             "still_for": int((self._looked_at - self._moved_at) * 1000),

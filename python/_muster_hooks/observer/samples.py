@@ -54,7 +54,7 @@ class Sampler:
         self._at_optimizers_end: weakref.finalize[Any, Any] | None = None
         self._is_synchronized = True
         # Some models fix weights at minus infinity. None before the first sample of an optimizer.
-        self._has_infinities: bool | None = None
+        self.has_infinities: bool | None = None
         self._finite_at: int | None = None
         self._signals: dict[str, Any] = {"samples": []}
 
@@ -114,7 +114,7 @@ class Sampler:
     def _follow(self, optimizer: Any, parameters: list[Any]) -> None:
         parameter = parameters[0]
         self._optimizer = weakref.ref(optimizer)
-        self._has_infinities = None
+        self.has_infinities = None
         self._interval = DEVICE_INTERVAL_SECONDS if parameter.is_cuda else CPU_INTERVAL_SECONDS
         # An optimizer inside a function is gone before the process ends.
         if self._at_optimizers_end is not None:
@@ -202,9 +202,9 @@ class Sampler:
         if not parts:
             return
         size = sum(sum(map(abs, part)) for part in parts)
-        if self._has_infinities is None:
-            self._has_infinities = math.isinf(size)
-        if not math.isnan(size) and (self._has_infinities or not math.isinf(size)):
+        if self.has_infinities is None:
+            self.has_infinities = math.isinf(size)
+        if not math.isnan(size) and (self.has_infinities or not math.isinf(size)):
             self._finite_at = step
             self._signals["not_finite"] = None
         elif not self._signals.get("not_finite"):

@@ -90,20 +90,7 @@ class Snapshot:
             self._parts.append(view.tolist())
 
     def _evenly_spaced(self, tensor: Any) -> Any:
-        torch = self._torch
-        # Subclasses, such as fake and quantized tensors, give operations their own meaning.
-        is_plain = type(tensor) in (torch.Tensor, torch.nn.Parameter)
-        if not is_plain or tensor.layout != torch.strided or tensor.is_nested:
-            return None
-        if tensor.is_quantized or tensor.is_complex() or tensor.device.type not in ("cpu", "cuda"):
-            return None
-        if torch._C._functorch.is_functorch_wrapped_tensor(tensor) or is_capturing(torch):
-            return None
-        if torch._C._len_torch_dispatch_stack() or torch._C._is_tracing():
-            # The operations would become part of a graph, or of what a mode counts or replays.
-            return None
-        if not tensor.untyped_storage().nbytes():
-            # FSDP frees the storage of a parameter, and keeps its shape.
+        if not is_readable(self._torch, tensor):
             return None
 
         tensor = tensor.detach()
@@ -125,6 +112,23 @@ class Snapshot:
     def parts(self) -> list[list[Any]]:
         """Returns the values of each tensor, once the snapshot is ready."""
         return [part if isinstance(part, list) else part.tolist() for part in self._parts]
+
+
+def is_readable(torch: Any, tensor: Any) -> bool:
+    """Whether ordinary operations can read a tensor now, without an effect on the program."""
+    # Subclasses, such as fake and quantized tensors, give operations their own meaning.
+    is_plain = type(tensor) in (torch.Tensor, torch.nn.Parameter)
+    if not is_plain or tensor.layout != torch.strided or tensor.is_nested:
+        return False
+    if tensor.is_quantized or tensor.is_complex() or tensor.device.type not in ("cpu", "cuda"):
+        return False
+    if torch._C._functorch.is_functorch_wrapped_tensor(tensor) or is_capturing(torch):
+        return False
+    if torch._C._len_torch_dispatch_stack() or torch._C._is_tracing():
+        # The operations would become part of a graph, or of what a mode counts or replays.
+        return False
+    # FSDP frees the storage of a parameter, and keeps its shape.
+    return bool(tensor.untyped_storage().nbytes())
 
 
 def is_capturing(torch: Any) -> bool:

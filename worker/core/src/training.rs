@@ -21,13 +21,14 @@ use std::collections::BTreeMap;
 
 use muster_model::pins::PinRequest;
 use muster_model::{
-    Ack, Arrival, CheckpointId, Curves, Fault, Generation, Millis, Offer, ProcessRank, Rank,
-    STEP_REPORT_INTERVAL, Shards, Stack, Survival, TrainingOrder, TrainingReport, TrainingStep,
+    Ack, Arrival, CheckpointId, Curves, Fault, Finiteness, Generation, Millis, Offer, ProcessRank,
+    Rank, STEP_REPORT_INTERVAL, Shards, Stack, Survival, TrainingOrder, TrainingReport,
+    TrainingStep,
 };
 
 use background::Background;
 pub use copier::{CopierOrder, CopierReport};
-pub use messages::{Call, Hello, JobCommand, Reply, Select};
+pub use messages::{Call, Done, Hello, JobCommand, Reply, Select};
 use sequence::Sequence;
 
 const PROTOCOL_VERSION: u32 = 1;
@@ -86,6 +87,8 @@ struct Process {
     trained: Millis,
     /// The revision of the last checkpoint that it began.
     revision: u32,
+    /// Its weights in the last checkpoint that it wrote.
+    weights: Finiteness,
     /// How long its last step took.
     step_time: Millis,
     /// Whether a request has failed because of it, and it has made no step since.
@@ -274,7 +277,10 @@ impl Trainers {
             (Call::Pin { name, checkpoint }, State::Training | State::Writing(_)) => {
                 self.request_pin(rank, name, checkpoint, now)
             }
-            (Call::Done(shards), _) => self.acknowledge(rank, Ok(shards), now),
+            (Call::Done(done), _) => {
+                process.weights = done.weights;
+                self.acknowledge(rank, Ok(done.shards), now)
+            }
             (Call::Failed(why), _) => self.acknowledge(rank, Err(sanitize_text(&why)), now),
             (Call::Every(interval), _) => {
                 self.report.settings.interval = Some(interval);
@@ -358,6 +364,8 @@ impl Trainers {
             self.saving.as_mut().and_then(|round| round.add_part(rank, part, size, now))
         {
             self.report.saved = Some(ack);
+            let weights = self.processes.values().map(|process| process.weights);
+            self.report.saved_weights = weights.max().unwrap_or_default();
             self.update_report(now);
         }
     }

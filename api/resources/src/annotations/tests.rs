@@ -52,6 +52,16 @@ fn hang_after_needs_a_unit_and_observation() {
 }
 
 #[test]
+fn fail_on_needs_known_findings_and_observation() {
+    let count = |kinds: &str, observe: &str| {
+        let annotations = json!({"muster.dev/fail-on": kinds, "muster.dev/observe": observe});
+        key_warnings(&annotated(annotations)).len()
+    };
+    assert_eq!(count("NotFinite, deadlock", "yes"), 0);
+    assert_eq!([count("NotFinite,NaN", "yes"), count("", "yes"), count("Stalled", "no")], [1; 3]);
+}
+
+#[test]
 fn mistakes_are_accepted_with_a_suggestion() {
     for (key, value, expected) in [
         (

@@ -9,6 +9,7 @@ use super::value::{EnvironmentChoice, RuntimeChoice, ValueError, ValueType, Work
 use super::{InvalidAnnotation, STEP_INPUTS};
 use crate::array_indexes::ArrayIndexes;
 use crate::early_signal::EarlySignal;
+use crate::finding::FindingKind;
 use crate::lighthouse::{LighthouseSettings, LighthouseSpec};
 use crate::metadata::ObjectMeta;
 use crate::origin::JobOrigin;
@@ -208,6 +209,11 @@ impl<'a> PodOptions<'a> {
     /// After how long a training that is stuck is restarted.
     pub fn hang_after(self) -> Option<Millis> {
         super::value::duration(self.text(keys::HANG_AFTER)?)
+    }
+
+    /// The findings at which the job fails, if it names any.
+    pub fn fail_on(self) -> Option<Vec<FindingKind>> {
+        FindingKind::parse_list(self.text(keys::FAIL_ON)?)
     }
 
     /// The folder with the program's own TensorBoard event files.

@@ -249,6 +249,12 @@ keys! {
         description: "Restart a training that has been [stuck](training/restarts.md#stuck-jobs) \
             for this long. A script's own `hang_after` takes precedence.",
     }
+    FAIL_ON = "muster.dev/fail-on" {
+        scopes: POD,
+        value_type: ValueType::Findings,
+        default: "",
+        description: "Fail the whole job at any of these [findings](../guides/findings.md).",
+    }
     EVENT_FILES = "muster.dev/event-files" {
         scopes: POD,
         value_type: ValueType::Text,

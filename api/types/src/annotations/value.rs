@@ -9,6 +9,7 @@ use super::registry::{KEYS, LIGHTHOUSE};
 use crate::array_indexes::ArrayIndexes;
 use crate::duration::{BareNumber, parse_duration};
 use crate::early_signal::{EarlySignal, EarlySignalError};
+use crate::finding::FindingKind;
 use crate::names::is_dns1123_subdomain;
 use crate::time::Millis;
 
@@ -30,6 +31,8 @@ pub enum ValueType {
     Duration,
     /// An [`EnvironmentChoice`].
     Environment,
+    /// A comma-separated list of [`FindingKind`]s.
+    Findings,
     /// A flag, or a list of Python modules.
     FlagOrModules,
     /// `send`, or the digest of a folder that was sent.
@@ -59,6 +62,9 @@ pub enum ValueError {
     /// The value is not a signal with an optional time.
     #[error(transparent)]
     Signal(#[from] EarlySignalError),
+    /// A name in a list is not that of a finding.
+    #[error("use one or more of {}", FindingKind::ALL.map(FindingKind::as_str).join(", "))]
+    UnknownFinding,
     /// A setting of a lighthouse is given without the lighthouse's name.
     #[error("name the lighthouse in {LIGHTHOUSE}")]
     MissingLighthouse,
@@ -88,6 +94,10 @@ impl ValueType {
             Self::CountOrInput => text_if(count(text).is_some() || is_identifier(text)),
             Self::Duration => text_if(duration(text).is_some()),
             Self::Environment => keyword(text, &["host", "none"]).or(Some(text)),
+            Self::Findings => {
+                FindingKind::parse_list(text).ok_or(ValueError::UnknownFinding)?;
+                Some(text)
+            }
             Self::FlagOrModules => flag(text).or_else(|| text_if(is_module_list(text))),
             Self::Folder => keyword(text, &["send"]).or(text_if(text.starts_with("sha256:"))),
             Self::Gpus => {
@@ -129,6 +139,7 @@ impl fmt::Display for ValueType {
             }
             Self::Duration => f.write_str("a time with a unit, such as 90s, 1h30m or 2d"),
             Self::Environment => f.write_str("host, none or the name of a rule"),
+            Self::Findings => f.write_str("names of findings, separated by commas"),
             Self::FlagOrModules => {
                 f.write_str("true, false or Python modules, separated by commas")
             }

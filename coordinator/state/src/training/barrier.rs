@@ -2,14 +2,17 @@
 //! checkpoint.
 
 use muster_model::copies::Durability;
-use muster_model::{Ack, Checkpoint, CheckpointId, Closed, Rank, Severity, Shards, seeded_bug};
+use muster_model::{
+    Ack, Checkpoint, CheckpointId, Closed, Finiteness, Rank, Severity, Shards, seeded_bug,
+};
 
 use super::ranks::Ranks;
 use super::record::{Barrier, Deferred};
 use super::{Edit, timeline};
+use crate::level::Feature;
 
 impl Edit<'_, '_> {
-    pub(super) fn on_saved(&mut self, rank: Rank, ack: &Ack) {
+    pub(super) fn on_saved(&mut self, rank: Rank, ack: &Ack, weights: Finiteness) {
         let checkpoint = ack.checkpoint;
         let open = self.training.barrier.as_ref().map(|open| open.checkpoint);
         let closed = self.training.closed.as_ref().map(|closed| closed.checkpoint);
@@ -26,20 +29,28 @@ impl Edit<'_, '_> {
 
         let size = self.size();
         let until = self.draft.now.plus(self.training.settings.timeout);
-        let new =
-            Barrier { checkpoint, arrived: Ranks::default(), shards: Shards::default(), until };
+        let is_stored = self.draft.supports(Feature::FiniteCheckpoints);
+        let weights = if is_stored { weights } else { Finiteness::Unknown };
+        let new = Barrier {
+            checkpoint,
+            arrived: Ranks::default(),
+            shards: Shards::default(),
+            weights,
+            until,
+        };
         let barrier = self.training.barrier.get_or_insert(new);
         match &ack.shards {
             Err(reason) => return self.abort(&format!("{}: {reason}", self.name(rank))),
             Ok(shards) if barrier.arrived.insert(rank) => {
-                barrier.shards = barrier.shards.plus(*shards)
+                barrier.shards = barrier.shards.plus(*shards);
+                barrier.weights = barrier.weights.max(weights);
             }
             Ok(_) => {}
         }
 
         if barrier.arrived.count() == size || seeded_bug("commit_checkpoint_early") {
-            let shards = barrier.shards;
-            self.commit(checkpoint, shards);
+            let Barrier { shards, weights, .. } = *barrier;
+            self.commit(checkpoint, shards, weights);
         } else if open != Some(checkpoint)
             && let Some(exited_rank) = self.first_exited_rank()
         {
@@ -75,7 +86,7 @@ impl Edit<'_, '_> {
         )
     }
 
-    fn commit(&mut self, id: CheckpointId, shards: Shards) {
+    fn commit(&mut self, id: CheckpointId, shards: Shards, weights: Finiteness) {
         let deferred = self.training.deferred.filter(|deferred| deferred.checkpoint == id);
         let written = deferred.map_or(self.draft.now, |deferred| deferred.since);
         let trained = timeline::on_committed(self.draft, self.job, id.step, written);
@@ -85,8 +96,22 @@ impl Edit<'_, '_> {
         let durability = Durability::Written;
         // After a restore, a pinned checkpoint may be acknowledged again.
         let pins = kept.pop_if(|last| last.id == id).map(|last| last.pins).unwrap_or_default();
-        kept.push(Checkpoint { id, shards, committed, trained, damage: None, durability, pins });
+        kept.push(Checkpoint {
+            id,
+            shards,
+            committed,
+            trained,
+            damage: None,
+            durability,
+            pins,
+            weights,
+        });
         self.apply_pending_pins(id);
+        // The finding may come only after `keep` more checkpoints. Once set, the pin follows the
+        // finite ones, so that a training that recovers keeps no old checkpoint.
+        if weights == Finiteness::NotFinite || self.training.has_finite_pin() {
+            self.pin_last_finite();
+        }
         self.training.apply_retention();
         self.training.record_writer();
         // No folder has a newer checkpoint, even if the gang has outlived a restore.
@@ -95,7 +120,12 @@ impl Edit<'_, '_> {
         self.training.closed = Some(Closed { checkpoint: id, aborted: None });
         // Keep a request for a later step: some ranks may know that step already, and saving may be
         // a collective operation.
-        if self.training.agreed_step().is_none_or(|step| step <= id.step) {
+        let answers_request = match self.training.agreed_step() {
+            Some(step) => step <= id.step,
+            // The ranks may have trained on, and a gang that stops would lose those steps.
+            None => deferred.is_none() || !self.can_save_before_stop(),
+        };
+        if answers_request {
             self.complete_request(Ok(id));
         }
         self.schedule();

@@ -1,7 +1,7 @@
 //! Moves and removes the pins of a job's checkpoints.
 
-use muster_model::pins::{self, MAX_PINS, NoPin, Pin, PinRequest};
-use muster_model::{Checkpoint, CheckpointId, Severity};
+use muster_model::pins::{self, LAST_FINITE, MAX_PINS, NoPin, Pin, PinRequest};
+use muster_model::{Checkpoint, CheckpointId, Finiteness, Severity, TrainingStep};
 
 use super::{Edit, Training};
 
@@ -12,6 +12,10 @@ impl Training {
             checkpoint.pins.iter().map(pin).collect()
         };
         self.kept.iter().flat_map(pins_of).collect()
+    }
+
+    pub(super) fn has_finite_pin(&self) -> bool {
+        self.kept.iter().flat_map(|checkpoint| &checkpoint.pins).any(|pin| pin == LAST_FINITE)
     }
 
     /// Moves a pin to a kept checkpoint, or removes it. This alone deletes no checkpoint.
@@ -57,7 +61,7 @@ impl Edit<'_, '_> {
             } else if pending.len() < MAX_PINS {
                 pending.push(request.clone());
             } else {
-                self.warn_not_pinned(request, &NoPin::TooMany);
+                self.warn_not_pinned(&request.name, &NoPin::TooMany);
             }
         }
     }
@@ -73,14 +77,25 @@ impl Edit<'_, '_> {
         }
     }
 
+    /// Pins the newest checkpoint whose weights are known to be finite, and returns its step.
+    pub(super) fn pin_last_finite(&mut self) -> Option<TrainingStep> {
+        let is_usable = |it: &&Checkpoint| it.weights == Finiteness::Finite && it.damage.is_none();
+        let id = self.training.kept.iter().rfind(is_usable)?.id;
+        if let Err(reason) = self.training.move_pin(LAST_FINITE, Some(id)) {
+            self.warn_not_pinned(LAST_FINITE, &reason);
+            return None;
+        }
+        Some(id.step)
+    }
+
     fn apply_pin(&mut self, request: &PinRequest) {
         if let Err(reason) = self.training.move_pin(&request.name, request.checkpoint) {
-            self.warn_not_pinned(request, &reason);
+            self.warn_not_pinned(&request.name, &reason);
         }
     }
 
-    fn warn_not_pinned(&mut self, request: &PinRequest, reason: &NoPin) {
-        let message = format!("The pin {:?} was not set: {reason}.", request.name);
+    fn warn_not_pinned(&mut self, name: &str, reason: &NoPin) {
+        let message = format!("The pin {name:?} was not set: {reason}.");
         self.draft.event(self.job, Severity::Warning, "CheckpointNotPinned".into(), message);
     }
 }

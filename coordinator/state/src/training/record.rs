@@ -2,8 +2,8 @@
 
 use muster_model::pins::{PinId, PinRequest};
 use muster_model::{
-    Checkpoint, CheckpointId, Closed, Gathering, Restore, SaveId, SaveRequest, Shards, StackGroups,
-    Timestamp, TrainingOrder, TrainingSettings, TrainingStep,
+    Checkpoint, CheckpointId, Closed, Finiteness, Gathering, Restore, SaveId, SaveRequest, Shards,
+    StackGroups, Timestamp, TrainingOrder, TrainingSettings, TrainingStep,
 };
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +85,8 @@ pub(super) struct Barrier {
     pub(super) checkpoint: CheckpointId,
     pub(super) arrived: Ranks,
     pub(super) shards: Shards,
+    #[serde(default, skip_serializing_if = "Finiteness::is_unknown")]
+    pub(super) weights: Finiteness,
     pub(super) until: Timestamp,
 }
 

@@ -24,24 +24,45 @@ impl Edit<'_, '_> {
         if let Some(reason) = self.obstacle() {
             return Err(Reason::CannotCheckpoint { reason });
         }
+        self.begin_request();
+        Ok(())
+    }
+
+    fn begin_request(&mut self) {
         let stage = Stage::Offering { arrived: Ranks::default(), greatest: TrainingStep(0) };
         self.training.requested = self.training.requested.next();
         let arrivals = self.draft.supports(Feature::ExtendedCheckpoints).then(Arrivals::default);
         let until = self.draft.now.plus(OFFER_TIMEOUT);
         self.training.request = Some(Request { stage, until, arrivals });
-        Ok(())
     }
 
     /// Drops a request whose checkpoint is being finished in the background, so that a new request
     /// also saves the steps since.
     pub(super) fn drop_deferred_request(&mut self) {
-        let generation = self.draft.expect_gang(self.job).generation;
-        if let Some((deferred, agreed)) = self.training.deferred.zip(self.training.agreed_step())
-            && deferred.checkpoint >= CheckpointId::new(generation, agreed)
-            && self.obstacle().is_none()
-        {
+        let deferred = self.training.deferred.map(|deferred| deferred.checkpoint);
+        if self.reaches_agreed_step(deferred) && self.obstacle().is_none() {
             self.training.request = None;
         }
+    }
+
+    /// Requests another checkpoint if the ranks have left the requested one, and trained on, just
+    /// before the order to stop reached them.
+    pub(super) fn on_continued(&mut self, after: Option<CheckpointId>) {
+        if self.reaches_agreed_step(after) && self.can_save_before_stop() {
+            self.begin_request();
+        }
+    }
+
+    fn reaches_agreed_step(&self, checkpoint: Option<CheckpointId>) -> bool {
+        let generation = self.draft.expect_gang(self.job).generation;
+        let agreed = self.training.agreed_step();
+        agreed.is_some_and(|step| checkpoint >= Some(CheckpointId::new(generation, step)))
+    }
+
+    /// Whether the gang is stopping, and still has all its replicas.
+    pub(super) fn can_save_before_stop(&self) -> bool {
+        matches!(self.draft.expect_gang(self.job).phase, GangPhase::Stopping { .. })
+            && self.first_exited_rank().is_none()
     }
 
     fn is_fully_running(&self) -> bool {

@@ -6,7 +6,9 @@
 
 use muster_model::copies::{Found, FoundCheckpoint};
 use muster_model::pins::MAX_PINS;
-use muster_model::{Checkpoint, CheckpointId, Generation, JobId, Severity, TrainingReport};
+use muster_model::{
+    Checkpoint, CheckpointId, Finiteness, Generation, JobId, Severity, TrainingReport,
+};
 use serde::{Deserialize, Serialize};
 
 use super::record::Verification;
@@ -161,8 +163,17 @@ impl Edit<'_, '_> {
                 let trained = kept[..index].last().map(|it| it.trained).unwrap_or_default();
                 let committed = self.draft.now;
                 let pins = Vec::new();
-                let new =
-                    Checkpoint { id, shards, committed, trained, damage: None, durability, pins };
+                let weights = Finiteness::Unknown;
+                let new = Checkpoint {
+                    id,
+                    shards,
+                    committed,
+                    trained,
+                    damage: None,
+                    durability,
+                    pins,
+                    weights,
+                };
                 kept.insert(index, new);
             }
         }

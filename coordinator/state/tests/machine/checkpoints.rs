@@ -1,8 +1,8 @@
 //! Barriers of large gangs, and what follows from checkpoints.
 
 use muster_model::{
-    Ack, CheckpointId, ExitStatus, GangPhase, JobDeadline, JobId, JobPhase, Millis, Rank, Reason,
-    ReplicaId, Shards, TrainingReport, TrainingSettings, TrainingStep,
+    Ack, CheckpointId, ExitStatus, Finiteness, GangPhase, JobDeadline, JobId, JobPhase, Millis,
+    Offer, Rank, Reason, ReplicaId, Shards, TrainingReport, TrainingSettings, TrainingStep,
 };
 use muster_state::{Body, Goodput, ReplicaReport, ReportReplicas, Reported};
 
@@ -53,6 +53,17 @@ fn save(world: &mut World, job: JobId, ranks: impl Iterator<Item = u32>, step: u
         ..TrainingReport::default()
     };
     report_from(world, job, ranks, &Reported::Training(Box::new(report)));
+}
+
+/// Each rank saves with its element of `weights`.
+pub(crate) fn save_weights(world: &mut World, job: JobId, step: u64, weights: &[Finiteness]) {
+    let generation = world.state.gang(job).expect("it is there").generation;
+    let checkpoint = CheckpointId::new(generation, TrainingStep(step));
+    for (&saved_weights, rank) in weights.iter().zip(0..) {
+        let saved = Some(Ack { checkpoint, shards: Ok(Shards::unknown(1)) });
+        let report = TrainingReport { saved, saved_weights, ..TrainingReport::default() };
+        report_from(world, job, rank..=rank, &Reported::Training(Box::new(report)));
+    }
 }
 
 fn kept(world: &World, job: JobId) -> Vec<u64> {
@@ -201,5 +212,53 @@ fn death_by_the_early_signal_is_no_reason_for_a_restart() {
         world.advance(Millis::from_secs(seconds));
         world.end(ReplicaId { job, rank: Rank(0) }, ExitStatus::Signal(10));
         assert_eq!(world.phase(job), Some(phase));
+    }
+}
+
+#[test]
+fn the_last_checkpoint_that_is_finite_in_all_ranks_is_pinned_once_a_later_one_is_not() {
+    use Finiteness::{Finite, NotFinite, Unknown};
+    for (version, diverged) in [("0.6.0", &[7, 8, 9][..]), ("0.7.0", &[2, 7, 8, 9])] {
+        let (mut world, job) = running(version, 2);
+        for (step, weights) in [(1, [Finite; 2]), (2, [Finite; 2]), (3, [Finite, Unknown])] {
+            save_weights(&mut world, job, step, &weights);
+        }
+        assert_eq!(world.state.tables().trainings.get(&job).unwrap().pinned(), []);
+
+        for step in 4..=9 {
+            save_weights(&mut world, job, step, &[Finite, NotFinite]);
+        }
+        assert_eq!(kept(&world, job), diverged);
+        save_weights(&mut world, job, 10, &[Finite; 2]);
+        assert_eq!(kept(&world, job), [8, 9, 10], "the training has recovered");
+    }
+}
+
+#[test]
+fn a_background_checkpoint_after_which_the_ranks_have_trained_on_does_not_answer_a_stop() {
+    let training = |world: &World, job| world.state.tables().trainings.get(&job).unwrap().clone();
+    for (is_requested, has_continued) in [(false, true), (true, true), (true, false)] {
+        let (mut world, job) = running("0.7.0", 1);
+        save(&mut world, job, 0..1, 1);
+        let step = TrainingStep(2);
+        if is_requested {
+            world.command(Body::RequestCheckpoint(job)).into_result().unwrap();
+            let request = training(&world, job).requested;
+            let offer = Some(Offer { request, step, arrival: None });
+            let report = TrainingReport { offer, ..TrainingReport::default() };
+            report_from(&mut world, job, 0..1, &Reported::Training(Box::new(report)));
+        }
+        world.suspend("ddp", true).expect("it may");
+
+        let checkpoint = CheckpointId::new(world.state.gang(job).unwrap().generation, step);
+        let report = TrainingReport {
+            deferred: Some(checkpoint),
+            continued_after: has_continued.then_some(checkpoint),
+            saved: Some(Ack { checkpoint, shards: Ok(Shards::unknown(1)) }),
+            ..TrainingReport::default()
+        };
+        report_from(&mut world, job, 0..1, &Reported::Training(Box::new(report)));
+        assert_eq!(kept(&world, job), [1, 2]);
+        assert_eq!(training(&world, job).order().request.is_some(), has_continued);
     }
 }

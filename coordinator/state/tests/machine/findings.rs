@@ -1,12 +1,12 @@
 //! Findings, from the reports in the leader's memory to the stored records and restarts.
 
 use muster_diagnosis::reports::{Reports, Sender, decode_report};
-use muster_model::annotations::{AUTO_RESUME, HANG_AFTER};
+use muster_model::annotations::{AUTO_RESUME, FAIL_ON, HANG_AFTER};
 use muster_model::finding::FindingKind::{self, Deadlock, NotFinite, RankStopped, Stalled};
 use muster_model::finding::FindingPhase::{self, Current, Past, Resolved};
 use muster_model::notification::{NOTIFICATIONS, NotificationSpec, WEBHOOKS};
 use muster_model::{
-    ExitStatus, GangPhase, JobId, JobPhase, Millis, NodeId, ObjectKey, Rank, ReplicaId,
+    ExitStatus, Finiteness, GangPhase, JobId, JobPhase, Millis, NodeId, ObjectKey, Rank, ReplicaId,
     TrainingReport, TrainingSettings, Uid,
 };
 use muster_state::{Body, PutObject, Reported};
@@ -420,5 +420,51 @@ fn weights_that_are_not_finite_are_told_from_a_loss_that_is_not() {
 
         assert_eq!(leader.succeed(0, Nan), is_stored);
         assert_eq!(leader.world.state.has_not_finite_weights(leader.job), is_stored);
+    }
+}
+
+#[test]
+fn fail_on_ends_a_job_only_at_the_findings_that_it_names() {
+    let start = |version| Leader::annotated(version, &Shape::ddp(1), Some((FAIL_ON, "NotFinite")));
+    let mut leader = start("0.7.0");
+    leader.round(&[Fine, Stopped]);
+    assert_eq!(leader.world.phase(leader.job), Some(JobPhase::Running));
+    leader.round(&[Fine, Nan]);
+    leader.world.settle();
+    let status = leader.world.state.status(leader.job).unwrap();
+    assert_eq!((status.phase, status.restarts), (JobPhase::Failed, 0));
+
+    let mut leader = start("0.7.0");
+    leader.succeed(0, Nan);
+    assert_eq!(leader.world.phase(leader.job), Some(JobPhase::Failed), "found only at the end");
+
+    let mut leader = start("0.6.0");
+    leader.round(&[Fine, Nan]);
+    assert_eq!(leader.world.phase(leader.job), Some(JobPhase::Running));
+    assert_eq!(leader.events("Manifest"), 1);
+}
+
+#[test]
+fn not_finite_pins_the_last_finite_checkpoint_and_names_it() {
+    let mut leader = Leader::with("0.7.0", &Shape::ddp(0), None);
+    crate::checkpoints::save_weights(&mut leader.world, leader.job, 5, &[Finiteness::Finite]);
+    leader.round(&[Nan]);
+
+    let state = &leader.world.state;
+    let pins = state.tables().trainings.get(&leader.job).unwrap().pinned();
+    assert_eq!((pins[0].name.as_str(), pins[0].checkpoint.id.step.0), ("last-finite", 5));
+    let advice = state.findings(leader.job).next().unwrap().finding.advice;
+    assert!(advice.contains("checkpoint of step 5") && advice.ends_with("FILE`."), "{advice}");
+}
+
+#[test]
+fn a_new_kind_of_finding_waits_until_all_members_can_read_it() {
+    for (version, count) in [("0.6.0", 0), ("0.7.0", 1)] {
+        let mut leader = Leader::with(version, &Shape::ddp(0), None);
+        let signals = json!({"resume_difference": {"step": 38, "subject": "its batch"}});
+        leader.send(0, &json!({"processes": [{"signals": signals}]}));
+        assert_eq!(leader.round(&[]), count);
+        assert_eq!(leader.findings(), vec![(FindingKind::ResumeDiffers, Current); count]);
+        assert_eq!(leader.world.phase(leader.job), Some(JobPhase::Running));
     }
 }

@@ -37,6 +37,9 @@ impl Trainers {
         process.enter(State::Training, now);
         process.background = Some(Background { checkpoint, acked: None, trained: process.trained });
         self.report.deferred = self.report.deferred.max(Some(checkpoint));
+        if !self.is_stopping {
+            self.report.continued_after = self.report.continued_after.max(Some(checkpoint));
+        }
         self.update_report(now);
         Some(Reply::Pending { stop: self.is_stopping })
     }
@@ -53,12 +56,16 @@ impl Trainers {
     /// Handles a call on a background connection. Returns its reply, or `None` if that will come
     /// from [`Self::background_replies`].
     pub fn background_call(&mut self, rank: ProcessRank, call: Call, now: Millis) -> Option<Reply> {
-        let background = self.processes.get_mut(&rank)?.background.as_mut();
+        let process = self.processes.get_mut(&rank)?;
+        let background = process.background.as_mut();
         let Some(background) = background.filter(|background| background.acked.is_none()) else {
             return Some(out_of_turn());
         };
         let shards = match call {
-            Call::Done(shards) => Ok(shards),
+            Call::Done(done) => {
+                process.weights = done.weights;
+                Ok(done.shards)
+            }
             Call::Failed(why) => Err(sanitize_text(&why)),
             _ => return Some(out_of_turn()),
         };

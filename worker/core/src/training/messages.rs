@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use muster_model::copies::Found;
 use muster_model::sequence::TrainingIdentity;
-use muster_model::{CheckpointId, Millis, ProcessRank, Shards, TrainingSettings, TrainingStep};
+use muster_model::{
+    CheckpointId, Finiteness, Millis, ProcessRank, Shards, TrainingSettings, TrainingStep,
+};
 use serde::{Deserialize, Serialize};
 
 /// Asks which of the job's trainings a process belongs to. It precedes the [`Hello`], whose folder
@@ -55,6 +57,22 @@ pub struct Hello {
     pub found: Option<Found>,
 }
 
+/// What a process has written or verified.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub struct Done {
+    #[serde(flatten)]
+    pub shards: Shards,
+    /// Its weights when it began to write.
+    #[serde(default)]
+    pub weights: Finiteness,
+}
+
+impl From<Shards> for Done {
+    fn from(shards: Shards) -> Self {
+        Self { shards, weights: Finiteness::Unknown }
+    }
+}
+
 /// A later call. Each gets one reply, and the process waits for it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -73,7 +91,7 @@ pub enum Call {
     /// It moves a pin to a checkpoint, or removes the pin.
     Pin { name: String, checkpoint: Option<CheckpointId> },
     /// It has durably written its shard, or verified the requested shards.
-    Done(Shards),
+    Done(Done),
     /// Writing or verifying has failed, for this reason.
     Failed(String),
     /// It changes the interval between periodic checkpoints. This call gets no reply.

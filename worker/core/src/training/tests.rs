@@ -33,7 +33,7 @@ fn replies(trainers: &mut Trainers, now: Millis) -> Vec<Reply> {
 
 fn save(trainers: &mut Trainers, rank: u32) {
     trainers.call(ProcessRank(rank), Call::Begin(TrainingStep(5)), NOW);
-    trainers.call(ProcessRank(rank), Call::Done(ONE_SHARD), NOW);
+    trainers.call(ProcessRank(rank), Call::Done(ONE_SHARD.into()), NOW);
 }
 
 fn acknowledged(trainers: &Trainers) -> Option<Result<Shards, String>> {
@@ -209,7 +209,7 @@ fn a_process_without_a_background_connection_waits_for_a_deferred_checkpoint() {
     assert_eq!(reply, Some(Reply::Pending { stop: false }));
     save(&mut trainers, 1);
     assert_eq!((replies(&mut trainers, NOW), acknowledged(&trainers)), (vec![], None));
-    trainers.background_call(ProcessRank(0), Call::Done(ONE_SHARD), NOW);
+    trainers.background_call(ProcessRank(0), Call::Done(ONE_SHARD.into()), NOW);
     assert_eq!(acknowledged(&trainers), Some(Ok(ONE_SHARD.plus(ONE_SHARD))));
 }
 

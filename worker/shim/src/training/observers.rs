@@ -265,6 +265,7 @@ fn bounded(mut signals: Signals) -> Signals {
     signals.samples.truncate(MAX_SAMPLES);
 
     let mut texts: Vec<&mut String> = signals.unshared_folder.iter_mut().collect();
+    texts.extend(signals.resume_difference.as_mut().map(|difference| &mut difference.subject));
     let mut places: Vec<&mut Place> = signals.place.iter_mut().collect();
     places.extend(signals.transfer.as_mut().and_then(|transfer| transfer.place.as_mut()));
     for group in &mut signals.groups {

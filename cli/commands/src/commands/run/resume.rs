@@ -13,6 +13,7 @@ use muster_launch::manifest::TrainingSpec;
 use muster_launch::threads;
 use muster_model::ObjectMeta;
 use muster_model::annotations::{FOLDER, JobOptions, WORKSPACE, Workspace};
+use muster_model::pins::LAST_FINITE;
 use muster_model::run_record::RunRecord;
 use muster_runs::configuration::{Configuration, initial_checkpoints};
 use muster_runs::earlier::EarlierRun;
@@ -223,7 +224,15 @@ pub(super) async fn advise(client: &Client, job: &api::Ref, source: Source) {
         Source::Manifests => "--resume".to_owned(),
     };
 
-    if let Some(Checkpoint { step, .. }) = run.latest {
+    if let Some(step) = step_before_divergence(client, job).await {
+        // For a manifest, the finding has said what to do.
+        if matches!(source, Source::Program) {
+            print_message(format!(
+                "the last checkpoint of {name} with finite weights is that of step {step}; to \
+                 continue from it, repeat the command with `muster run {option}:{LAST_FINITE}`"
+            ));
+        }
+    } else if let Some(Checkpoint { step, .. }) = run.latest {
         print_message(format!(
             "{name} has a checkpoint of step {step}; to continue from it, repeat the command with \
              `muster run {option}`"
@@ -234,6 +243,14 @@ pub(super) async fn advise(client: &Client, job: &api::Ref, source: Source) {
              `muster run {option}`; a new run starts without them"
         ));
     }
+}
+
+/// Returns the step of the last checkpoint with finite weights, if later ones have followed it.
+async fn step_before_divergence(client: &Client, job: &api::Ref) -> Option<u64> {
+    let status = training::status(client, job).await.ok()??;
+    let pinned =
+        status.checkpoints.iter().find(|it| it.pins.iter().any(|pin| pin == LAST_FINITE))?;
+    (status.latest.as_ref() != Some(&pinned.name)).then_some(pinned.step)
 }
 
 /// Warns if a resumed job has succeeded without asking for its checkpoint.
