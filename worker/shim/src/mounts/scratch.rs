@@ -16,7 +16,6 @@ use std::path::{Component, Path, PathBuf};
 use muster_disk::shallow_links;
 use muster_model::annotations::{RESTART_ARGS, WORKSPACE, Workspace};
 use muster_model::{JobOrigin, VolumeSource};
-use muster_outputs::Class;
 use nix::mount::{MsFlags, mount};
 
 use super::Need;
@@ -396,12 +395,8 @@ fn entry_with(directory: &str, path: &Path) -> Option<PathBuf> {
 /// Returns the targets of the links in the shallowest directories of a project. They are not
 /// followed, because one may lead to a file system that hangs.
 fn link_targets(project: &Path) -> Vec<PathBuf> {
-    let is_cache = |directory: &Path| {
-        let has_entry = |name: &str| directory.join(name).symlink_metadata().is_ok();
-        Class::of_directory(directory.file_name().unwrap_or_default(), has_entry) >= Class::Internal
-    };
     let target = |link: PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
-    let targets = shallow_links(project, is_cache).into_iter().filter_map(target);
+    let targets = shallow_links(project, |_| false).into_iter().filter_map(target);
     targets.map(|target| without_parent_steps(&target)).collect()
 }
 

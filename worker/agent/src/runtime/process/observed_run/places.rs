@@ -11,6 +11,8 @@ use muster_disk::shallow_links;
 use muster_folders::{has_secret_name, is_daemon_data, is_home, is_project};
 use muster_outputs::Class;
 
+/// How many links of a workspace are followed, each of which takes several system calls.
+const MAX_LINKS: usize = 200;
 /// A job has directories of its own at these paths, or keeps temporary files in them.
 const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 
@@ -32,7 +34,8 @@ impl Places {
         let workspace = copy.as_deref().unwrap_or(folder);
         let mut links = BTreeMap::new();
         if is_project(workspace) {
-            for link in shallow_links(workspace, is_cache).iter().filter(|link| !is_cache(link)) {
+            let found = shallow_links(workspace, is_cache);
+            for link in found.iter().take(MAX_LINKS).filter(|link| !is_cache(link)) {
                 let target = link.canonicalize().ok().filter(|it| !are_nested(it, workspace));
                 links.extend(link.strip_prefix(workspace).ok().map(Path::to_owned).zip(target));
             }

@@ -134,16 +134,18 @@ impl<'a> Snapshots<'a> {
 
     /// Removes the parts that killed agents have left, and returns this replica's staging directory.
     fn prepare_staging(&self, task: &Task) -> io::Result<PathBuf> {
-        let current = format!("{STAGING_PREFIX}-{}-", task.generation);
         for entry in muster_disk::entries(&self.directory())? {
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name.starts_with(STAGING_PREFIX) && !name.starts_with(&current) {
+            // Earlier versions have no number in the name.
+            let generation = name.split('-').nth(1).and_then(|number| number.parse().ok());
+            if name.starts_with(STAGING_PREFIX) && generation < Some(task.generation.0) {
                 // Another replica may be removing it too.
                 let _ = remove_directory(&entry.path());
             }
         }
 
-        let staging = self.directory().join(current + &task.replica);
+        let staging =
+            self.directory().join(format!("{STAGING_PREFIX}-{}-{}", task.generation, task.replica));
         remove_directory(&staging)?;
         Ok(staging)
     }
