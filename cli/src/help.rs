@@ -39,7 +39,10 @@ const RUN_SECTIONS: [(Option<&str>, &str); 6] = [
          no_observe ray pty",
     ),
     (Some("Files"), "workspace fetch volume share workdir from no_record"),
-    (Some("Restarts"), "max_restarts restart_args hang_after fail_on signal no_warm_start"),
+    (
+        Some("Restarts"),
+        "max_restarts restart_args hang_after fail_on signal grace_period no_warm_start",
+    ),
     (Some("Output"), "quiet verbose output exit_code notify rm dry_run"),
 ];
 

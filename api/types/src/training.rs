@@ -40,6 +40,9 @@ pub struct TrainingSettings {
     /// The interval between periodic checkpoints.
     #[serde(rename = "every")]
     pub interval: Option<Millis>,
+    /// Whether Muster has chosen that interval, and not the user.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_automatic_interval: bool,
     /// How long a barrier waits for its last rank.
     pub timeout: Millis,
     /// A process counts as hung after this time without a step.
@@ -67,6 +70,7 @@ impl Default for TrainingSettings {
             keep: 3,
             max_bytes: None,
             interval: None,
+            has_automatic_interval: false,
             timeout: Millis::from_secs(600),
             hang_after: None,
             pause_within: None,
@@ -94,6 +98,8 @@ pub struct TrainingReport {
     pub saved: Option<Ack>,
     /// The weights of the replica's processes in that checkpoint.
     pub saved_weights: Finiteness,
+    /// How long the replica took to write that checkpoint and to make it durable.
+    pub save_time: Option<Millis>,
     /// The newest checkpoint that a process finishes in the background.
     pub deferred: Option<CheckpointId>,
     /// The newest such checkpoint after which a process has trained on, because it knew of no stop.

@@ -30,7 +30,7 @@ impl BatchScript<'_> {
 
     /// Gives a training the script's variables and time to save, and warns of idle nodes.
     pub(crate) fn adapt(self, training: &mut TrainingSpec, flags: &Program, notify: &dyn Fn(&str)) {
-        training.limits.grace_seconds = Some(SAVE_SECONDS);
+        training.limits.grace_seconds.get_or_insert(SAVE_SECONDS);
         if flags.export.is_none() {
             training.environment.annotations.push((INHERITS, self.variables.to_owned()));
             // The run's record and its messages name the number of threads.

@@ -58,6 +58,13 @@ impl Limits {
             ));
         }
 
+        let grace_seconds = flags.grace_period.as_deref().and_then(|text| {
+            let parsed = parse_duration(text, BareNumber::Seconds);
+            let parsed =
+                parsed.map_err(|error| problems.push(format!("--grace-period {text}: {error}")));
+            parsed.ok().map(|time| time.as_secs() + u64::from(time.subsec_nanos() > 0))
+        });
+
         if let Some(text) = &flags.hang_after
             && let Err(error) = ValueType::Duration.canonical(text)
         {
@@ -89,7 +96,7 @@ impl Limits {
             restart_arguments,
             auto_resumes: flags.auto_resume,
             ttl_seconds: None,
-            grace_seconds: None,
+            grace_seconds,
         }
     }
 

@@ -116,6 +116,10 @@ pub struct Program {
     /// preemption stops it, so that it can save its state: USR1@120 or USR1@2m.
     #[arg(long, value_name = "SIGNAL[@TIME]")]
     pub signal: Option<String>,
+    /// How long the program may take to save and exit when it is stopped, such as 5m. [default: 30
+    /// seconds, or 120 in a Slurm job]
+    #[arg(long, value_name = "TIME")]
+    pub grace_period: Option<String>,
     /// Restart the program up to this many times, after any failure. [default: restart only after a
     /// rank is killed or a node is lost, as long as the job makes progress]
     #[arg(long, alias = "max_restarts", value_name = "N")]

@@ -187,6 +187,8 @@ pub enum Feature {
     ExperimentControls,
     /// Pins, several checkpoints of one step, and barriers that ranks do not wait for.
     ExtendedCheckpoints,
+    /// Whether Muster has chosen the interval between a job's checkpoints.
+    AutomaticIntervals,
     /// Jobs that fail at a finding. Older members store the annotation, but ignore it.
     FailureAtFindings,
     /// The list of a job's failed generations.
@@ -390,6 +392,7 @@ impl Feature {
             Self::EarlierClaimFiles
             | Self::SharedOutputs
             | Self::RunMarks
+            | Self::AutomaticIntervals
             | Self::FailureAtFindings
             | Self::FindingsOfWeights
             | Self::FindingsOfSteps
@@ -453,6 +456,7 @@ impl fmt::Display for Feature {
             Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",
             Self::Findings => "findings and hang-after",
+            Self::AutomaticIntervals => "more checkpoints after its first failure",
             Self::FailureAtFindings => "fail-on",
             Self::FindingsOfSteps => "the findings ResumeDiffers and WeightsUnchanged",
             Self::FiniteCheckpoints => "a pin on its last finite checkpoint",

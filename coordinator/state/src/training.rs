@@ -19,6 +19,7 @@ mod request;
 mod restore;
 mod search;
 mod sequence;
+mod slow_save;
 mod timeline;
 
 use muster_model::copies::Durability;
@@ -80,6 +81,7 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
     let mut settings = report.settings.clone();
     settings.replicate =
         settings.replicate && draft.supports_or_warn(id.job, Feature::CheckpointReplication);
+    settings.has_automatic_interval &= draft.supports(Feature::AutomaticIntervals);
     if draft.training(id.job).is_none() {
         let settings = settings.clone();
         draft.set_training(id.job, Some(Training { settings, ..Training::default() }));
@@ -128,6 +130,11 @@ fn apply_progress(
 
         if let Some(ack) = &report.saved {
             edit.on_saved(id.rank, ack, report.saved_weights);
+            if let Some(time) = report.save_time
+                && ack.shards.is_ok()
+            {
+                slow_save::warn_unless_it_fits(edit.draft, id.job, time);
+            }
         }
         if let Some(offer) = report.offer {
             edit.on_offered(id.rank, offer);

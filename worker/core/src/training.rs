@@ -128,13 +128,15 @@ enum State {
 struct Round {
     checkpoint: CheckpointId,
     shards: BTreeMap<ProcessRank, Shards>,
+    /// When the first process began to write its shard.
+    begun: Option<Millis>,
     /// When it was acknowledged.
     acked: Option<Millis>,
 }
 
 impl Round {
     fn new(checkpoint: CheckpointId) -> Self {
-        Self { checkpoint, shards: BTreeMap::new(), acked: None }
+        Self { checkpoint, shards: BTreeMap::new(), begun: None, acked: None }
     }
 
     /// Adds the part of one of `size` processes. Returns the replica's acknowledgement once, when
@@ -321,7 +323,8 @@ impl Trainers {
         process.begun = Some(step);
         process.enter(State::Writing(checkpoint), now);
         if self.saving.as_ref().is_none_or(|round| round.checkpoint < checkpoint) {
-            let previous = self.saving.replace(Round::new(checkpoint));
+            let previous =
+                self.saving.replace(Round { begun: Some(now), ..Round::new(checkpoint) });
             self.superseded =
                 previous.filter(|round| round.acked.is_none()).map(|round| round.checkpoint);
         }
@@ -364,6 +367,8 @@ impl Trainers {
             self.saving.as_mut().and_then(|round| round.add_part(rank, part, size, now))
         {
             self.report.saved = Some(ack);
+            let begun = self.saving.as_ref().and_then(|round| round.begun);
+            self.report.save_time = begun.map(|begun| Millis(now.0.saturating_sub(begun.0)));
             let weights = self.processes.values().map(|process| process.weights);
             self.report.saved_weights = weights.max().unwrap_or_default();
             self.update_report(now);

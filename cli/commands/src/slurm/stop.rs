@@ -11,7 +11,7 @@ use muster_model::annotations::SIGNAL;
 use muster_model::{AllocationEnd, EarlySignal, ErrorCode, ObjectMeta, StatusConditions};
 use muster_runs::earlier::has_stopped;
 use muster_slurm::{Allocation, Attempt, JobDirectory, Stage};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
@@ -137,10 +137,12 @@ impl Watchdog {
         }
 
         let mut stoppable = Vec::new();
-        let mut lead = 0;
+        let mut lead = SAVE_SECONDS;
         for job in active_jobs(client).await? {
-            let signal = signal_lead(&parse(&job)?);
-            lead = lead.max(signal.unwrap_or(0));
+            let manifest = parse(&job)?;
+            let signal = largest(&manifest, signal_lead);
+            let grace = largest(&manifest, grace_period).unwrap_or(0).max(SAVE_SECONDS);
+            lead = lead.max(grace.saturating_add(signal.unwrap_or(0)));
             stoppable.push((job, signal.is_some()));
         }
         if self.end.is_none() && !self.is_due(lead) {
@@ -175,10 +177,10 @@ impl Watchdog {
         Ok(has_signal || status.is_some_and(|status| status.can_save()))
     }
 
-    fn is_due(&self, signal_lead: u64) -> bool {
+    fn is_due(&self, lead: u64) -> bool {
         let Some(details) = &self.attempt.details else { return false };
         let now = jiff::Timestamp::now().as_second().unsigned_abs();
-        details.end.is_some_and(|end| now >= stop_time(details.start, end, signal_lead))
+        details.end.is_some_and(|end| now >= stop_time(details.start, end, lead))
     }
 
     /// An administrator may have extended the limit.
@@ -192,21 +194,30 @@ impl Watchdog {
     }
 }
 
-/// Returns when runs are suspended in an attempt that lasts from `start` to `end`.
-fn stop_time(start: u64, end: u64, signal_lead: u64) -> u64 {
-    end - SAVE_SECONDS.saturating_add(signal_lead).min(end.saturating_sub(start) / 2)
+/// Returns when runs that need `lead` seconds to stop are suspended, in an attempt that lasts from
+/// `start` to `end`.
+fn stop_time(start: u64, end: u64, lead: u64) -> u64 {
+    end - lead.min(end.saturating_sub(start) / 2)
 }
 
-/// Returns how many seconds before a stop a job wants a signal, if it asks for one.
-fn signal_lead(value: &Value) -> Option<u64> {
+/// Returns the largest number that `read` finds in any object of a manifest.
+fn largest(value: &Value, read: fn(&Map<String, Value>) -> Option<u64>) -> Option<u64> {
+    let inner = |value| largest(value, read);
     match value {
-        Value::Array(items) => items.iter().filter_map(signal_lead).max(),
-        Value::Object(fields) => match fields.get(SIGNAL).and_then(Value::as_str) {
-            Some(signal) => signal.parse::<EarlySignal>().ok().map(|it| it.before.0 / 1000),
-            None => fields.values().filter_map(signal_lead).max(),
-        },
+        Value::Array(items) => items.iter().filter_map(inner).max(),
+        Value::Object(fields) => fields.values().filter_map(inner).max().max(read(fields)),
         _ => None,
     }
+}
+
+/// Returns how many seconds before a stop these annotations ask for a signal.
+fn signal_lead(annotations: &Map<String, Value>) -> Option<u64> {
+    let signal: EarlySignal = annotations.get(SIGNAL)?.as_str()?.parse().ok()?;
+    Some(signal.before.0 / 1000)
+}
+
+fn grace_period(pod: &Map<String, Value>) -> Option<u64> {
+    pod.get("terminationGracePeriodSeconds")?.as_u64()
 }
 
 #[cfg(test)]
@@ -215,8 +226,8 @@ mod tests {
 
     #[test]
     fn runs_get_at_least_half_of_the_time() {
-        assert_eq!(stop_time(1000, 4600, 0), 4480);
-        assert_eq!(stop_time(1000, 4600, 60), 4420);
-        assert_eq!(stop_time(1000, 1060, 0), 1030);
+        assert_eq!(stop_time(1000, 4600, 120), 4480);
+        assert_eq!(stop_time(1000, 4600, 180), 4420);
+        assert_eq!(stop_time(1000, 1060, 120), 1030);
     }
 }

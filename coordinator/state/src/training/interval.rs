@@ -1,14 +1,15 @@
 //! Shortens the interval between periodic checkpoints for a job that is interrupted often.
 
-use muster_model::{Millis, Timestamp};
+use muster_model::{Millis, Timestamp, TrainingSettings};
 
 use super::timeline::{Ending, Span};
 
 const MIN_REQUESTED: Millis = Millis(1000);
 /// Every checkpoint costs the coordinator several commits, however short the pause is.
 const MIN_OPTIMUM: Millis = Millis(500);
-/// One failure says too little about how often they happen.
-const MIN_FAILURES: u64 = 2;
+/// One failure says too little to overrule the user's interval. Muster's own rests on even less,
+/// and the estimate grows again while the job runs undisturbed.
+const FAILURES_TO_OVERRULE_USER: u64 = 2;
 /// The pause that is assumed until the job has committed a checkpoint.
 const ASSUMED_PAUSE: Millis = Millis(1000);
 
@@ -16,7 +17,12 @@ const ASSUMED_PAUSE: Millis = Millis(1000);
 ///
 /// Exceptions do not count: saving more often would only push out the checkpoints from before a
 /// bug.
-pub(super) fn effective(requested: Millis, spans: &[Span], now: Timestamp) -> Millis {
+pub(super) fn effective(
+    settings: &TrainingSettings,
+    spans: &[Span],
+    now: Timestamp,
+) -> Option<Millis> {
+    let requested = settings.interval?.max(MIN_REQUESTED);
     let mut failures = 0;
     let mut training = 0;
     let mut paused = 0;
@@ -32,13 +38,13 @@ pub(super) fn effective(requested: Millis, spans: &[Span], now: Timestamp) -> Mi
             commits += u64::from(count);
         }
     }
-    let requested = requested.max(MIN_REQUESTED);
-    if failures < MIN_FAILURES {
-        return requested;
+    let needed = if settings.has_automatic_interval { 1 } else { FAILURES_TO_OVERRULE_USER };
+    if failures < needed {
+        return Some(requested);
     }
     let pause = paused.checked_div(commits).unwrap_or(ASSUMED_PAUSE.0);
     let optimum = Millis(pause.saturating_mul(2 * training / failures).isqrt());
-    optimum.clamp(MIN_OPTIMUM, requested)
+    Some(optimum.clamp(MIN_OPTIMUM, requested))
 }
 
 #[cfg(test)]
@@ -57,17 +63,28 @@ mod tests {
         }
     }
 
+    fn interval(seconds: u64, has_automatic_interval: bool, spans: &[Span]) -> Millis {
+        let interval = Some(Millis::from_secs(seconds));
+        let settings = TrainingSettings { interval, has_automatic_interval, ..Default::default() };
+        effective(&settings, spans, Timestamp(100_000)).unwrap()
+    }
+
+    #[test]
+    fn an_automatic_interval_shortens_at_the_first_failure() {
+        assert_eq!(interval(600, true, &[generation(Ending::Stopped)]), Millis(600_000));
+        let failed = generation(Ending::Failed("killed".into()));
+        assert_eq!(interval(600, true, &[failed]), Millis(20_000));
+    }
+
     #[test]
     fn repeated_failures_shorten_the_interval_and_never_extend_it() {
-        let seconds = |requested, spans: &[Span]| {
-            effective(Millis::from_secs(requested), spans, Timestamp(100_000)).0 / 1000
-        };
+        let seconds = |requested, spans: &[Span]| interval(requested, false, spans).0 / 1000;
         let failed = || generation(Ending::Failed("killed".into()));
         assert_eq!(seconds(600, &[failed(), generation(Ending::Stopped)]), 600);
         assert_eq!(seconds(600, &[failed(), failed()]), 20);
         assert_eq!(seconds(5, &[failed(), failed()]), 5);
         let without_pause = || Span { paused: Millis(0), ..failed() };
         let spans = [without_pause(), without_pause()];
-        assert_eq!(effective(Millis(5000), &spans, Timestamp(100_000)), MIN_OPTIMUM);
+        assert_eq!(interval(5, false, &spans), MIN_OPTIMUM);
     }
 }

@@ -147,9 +147,9 @@ impl Edit<'_, '_> {
     /// the deadline.
     pub(super) fn schedule(&mut self) {
         let now = self.draft.now;
-        let interval = self.training.settings.interval;
         let spans = timeline::spans(self.draft, self.job);
-        let periodic = interval.map(|every| now.plus(interval::effective(every, spans, now)));
+        let periodic =
+            interval::effective(&self.training.settings, spans, now).map(|every| now.plus(every));
         let signal = crate::lifecycle::early_signal(self.draft, self.job).map(|(_, due)| due);
         let next = periodic.into_iter().chain(signal.filter(|due| *due > now)).min();
         self.training.scheduled = if self.is_fully_running() { next } else { None };

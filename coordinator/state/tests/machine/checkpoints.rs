@@ -55,6 +55,23 @@ fn save(world: &mut World, job: JobId, ranks: impl Iterator<Item = u32>, step: u
     report_from(world, job, ranks, &Reported::Training(Box::new(report)));
 }
 
+#[test]
+fn a_save_that_outlasts_the_grace_period_is_reported_once() {
+    let (mut world, job) = running("0.7.0", 1);
+    for (step, seconds, expected) in [(1, 30, 0), (2, 31, 1), (3, 90, 1)] {
+        let checkpoint =
+            CheckpointId::new(world.state.gang(job).unwrap().generation, TrainingStep(step));
+        let report = TrainingReport {
+            saved: Some(Ack { checkpoint, shards: Ok(Shards { count: 1, bytes: 1, digest: 1 }) }),
+            save_time: Some(Millis::from_secs(seconds)),
+            ..TrainingReport::default()
+        };
+        report_from(&mut world, job, 0..1, &Reported::Training(Box::new(report)));
+        let warnings = world.state.events_of(job).filter(|event| event.reason.0 == "SaveTooSlow");
+        assert_eq!(warnings.count(), expected, "{step}");
+    }
+}
+
 /// Each rank saves with its element of `weights`.
 pub(crate) fn save_weights(world: &mut World, job: JobId, step: u64, weights: &[Finiteness]) {
     let generation = world.state.gang(job).expect("it is there").generation;
