@@ -237,6 +237,7 @@ const SECTIONS: [Section; 5] = [
                 "The names of the replica's other variables, from which `muster.init` sees those \
                  that a script has added",
             ),
+            ("MUSTER_VERIFYING_RANK", "The rank that has begun to verify its checkpoint"),
             ("MUSTER_THREADS", "`OMP_NUM_THREADS`, if Muster has chosen it"),
             ("MUSTER_AGENT_SOCKET", "The socket through which `muster rsh` reaches the agent"),
             ("MUSTER_LAUNCHER", "In an MPI Launcher: what `muster rsh` knows about it"),

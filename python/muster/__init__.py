@@ -162,7 +162,7 @@ def init(
 
 
 def _join_automatically(
-    folder: str, name: str | None, ranks: Ranks, *, every: float, keep: int
+    folder: str, name: str | None, ranks: Ranks, *, every: float, keep: int, chooses_interval: bool
 ) -> tuple[Session, Checkpoint | None]:
     """Takes the place of `init` for `--auto-resume`."""
     settings = {
@@ -171,6 +171,7 @@ def _join_automatically(
         "keep": keep,
         "max_bytes": None,
         "every": _milliseconds("every", every),
+        "has_automatic_interval": chooses_interval,
         "timeout": _milliseconds("timeout", _AUTOMATIC_TIMEOUT_SECONDS),
     }
     session = Session(Path(folder).absolute(), settings, is_automatic=True)

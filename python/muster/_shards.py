@@ -9,21 +9,21 @@ import os
 import shutil
 import tempfile
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 
+from . import _digests
 from ._connection import Error, Message
+from ._digests import CHUNK_BYTES, sha256
 from ._folders import MANIFESTS, files_below
 from ._new_checkpoint import NewCheckpoint
 from ._ranks import Ranks
 
 _CLAIMS = f"{MANIFESTS}/claims"
 _PROBE_BYTES = 1 << 20
-# After each chunk, a background thread has to wait for the interpreter lock again.
-_CHUNK_BYTES = 16 << 20
 
 
 @dataclass(frozen=True)
@@ -99,7 +99,7 @@ class ShardWriter:
             # Only this node's processes see these files. Each claims the next after hashing one.
             assigned = (name for name in shared if _try_claim(folder, f"/shared/{name}"))
         files: list[Message] = [
-            {"name": name, "size": (folder / name).stat().st_size, "sha256": _sha256(folder / name)}
+            {"name": name, "size": (folder / name).stat().st_size, "sha256": sha256(folder / name)}
             for name in chain(sorted(own), assigned)
         ]
         files += filter(self._copy_from_base, self._inherited_files())
@@ -138,7 +138,7 @@ class ShardWriter:
             return False
         target.parent.mkdir(parents=True, exist_ok=True)
         with open(self.base / file["name"], "rb") as source, open(target, "xb") as copy:
-            shutil.copyfileobj(source, copy, _CHUNK_BYTES)
+            shutil.copyfileobj(source, copy, CHUNK_BYTES)
         return True
 
 
@@ -182,8 +182,19 @@ def _try_claim(folder: Path, claim: str) -> bool:
     return True
 
 
-def verify(folder: Path, ranks: Iterable[int]) -> Shards:
+def begin_verification(folder: Path, ranks: Iterable[int]) -> None:
+    """Starts to read the shards of some ranks in the background. `verify` reports any damage."""
+    paths: list[Path] = []
+    for rank in ranks:
+        with suppress(OSError, ValueError, KeyError, TypeError):
+            files = json.loads((folder / MANIFESTS / f"{rank}.json").read_bytes())
+            paths += [folder / file["name"] for file in files]
+    _digests.begin(paths)
+
+
+def verify(folder: Path, ranks: Sequence[int]) -> Shards:
     """Reads the shards of some ranks. Raises `Error` for the first that is damaged."""
+    begin_verification(folder, ranks)
     shards = Shards()
     for rank in ranks:
         manifest = folder / MANIFESTS / f"{rank}.json"
@@ -192,7 +203,7 @@ def verify(folder: Path, ranks: Iterable[int]) -> Shards:
                 name, size = file["name"], (folder / file["name"]).stat().st_size
                 if size != file["size"]:
                     raise Error(f"{name} has {size} bytes instead of {file['size']}")
-                if _sha256(folder / name) != file["sha256"]:
+                if not _digests.has_digest(folder / name, file["sha256"]):
                     raise Error(f"{name} has changed")
             shards.add(manifest)
         except OSError as error:
@@ -223,11 +234,3 @@ def sync(path: Path) -> None:
 
 def _list_files(folder: Path, paths: list[Path]) -> set[str]:
     return {str(file.relative_to(folder)) for path in paths for file in files_below(path)}
-
-
-def _sha256(path: Path) -> str:
-    digest = hashlib.sha256()
-    with open(path, "rb") as file:
-        while chunk := file.read(_CHUNK_BYTES):
-            digest.update(chunk)
-    return digest.hexdigest()

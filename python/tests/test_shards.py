@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from muster import _digests
 from muster._connection import Error
 from muster._new_checkpoint import NewCheckpoint
 from muster._ranks import Ranks
-from muster._shards import ShardWriter, discard, verify
+from muster._shards import ShardWriter, begin_verification, discard, verify
 
 
 def writer(folder, rank=0, size=1, base=None, is_shared_folder=True, **files):
@@ -124,3 +125,29 @@ def test_a_shard_is_not_sealed_without_the_files_of_an_unreadable_folder(tmp_pat
     finally:
         os.seteuid(user)
         Path("model").chmod(0o700)
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_file_that_was_read_early_is_read_again_only_if_it_has_changed(
+    tmp_path, monkeypatch, is_damaged
+):
+    seal(writer(tmp_path, weights="w" * (_digests.CHUNK_BYTES + 1)))
+    reads = []
+    sha256 = _digests.sha256
+    monkeypatch.setattr(_digests, "sha256", lambda path: reads.append(path) or sha256(path))
+    begin_verification(tmp_path, [0])
+    for digest in _digests._begun.values():
+        digest.is_done.wait()
+
+    if is_damaged:
+        before = (tmp_path / "weights").stat()
+        # Only the time of the last change of the status tells, and its clock is coarse.
+        while (tmp_path / "weights").stat().st_ctime_ns == before.st_ctime_ns:
+            with open(tmp_path / "weights", "r+") as file:
+                file.write("x")
+            os.utime(tmp_path / "weights", ns=(before.st_atime_ns, before.st_mtime_ns))
+        with pytest.raises(Error, match="weights has changed"):
+            verify(tmp_path, [0])
+    else:
+        assert verify(tmp_path, [0]).count == 1
+        assert reads == [tmp_path / "weights"]

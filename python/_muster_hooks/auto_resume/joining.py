@@ -26,18 +26,22 @@ from muster._callbacks import BEST_PIN, Progress, load_rank_state
 from muster._connection import Refused
 from muster._description import read_description
 from muster._diagnosis import describe
-from muster._identity import portable_path
+from muster._identity import local_path, portable_path
 from muster._ranks import Ranks
+from muster._shards import begin_verification
 
+from .background import BackgroundWriter
 from .record import MIN_INTERVAL_SECONDS, Facts, Record, continues, describe_difference
 from .support import notify, refuse
 from .timestamps import differs_by_later_time
 
 FOLDER_VARIABLE = "MUSTER_CHECKPOINT_FOLDER"
 EVERY_VARIABLE = "MUSTER_CHECKPOINT_EVERY"
+# It has the rank that has begun to verify, whose child processes need not do that again.
+_VERIFYING_VARIABLE = "MUSTER_VERIFYING_RANK"
 _KEEP = 2
-# Saving then takes 0.4 % of the time, unless that would risk more than the longest interval.
-_INTERVAL_PER_PAUSE = 250
+# Writing then takes 0.4 % of the time, unless that would risk more than the longest interval.
+_INTERVAL_PER_SAVE = 250
 _MAX_INTERVAL_SECONDS = 1800.0
 
 
@@ -62,8 +66,9 @@ class Training:
         self.record = record
         self._session = _require_session()
         self.folder = self._session.folder
+        self.writer = BackgroundWriter(self._session.ranks)
         self._fixed_interval = _fixed_interval()
-        self._pause: float | None = None
+        self._save_seconds: float | None = None
         self._set_interval()
 
     def finish_step(self, number: int) -> bool:
@@ -75,18 +80,19 @@ class Training:
     def save(self, step: int, *, is_last: bool, is_finished: bool) -> Iterator[NewCheckpoint]:
         """The caller writes the framework's files in the block, through `write_together`.
 
-        The last save of an interrupted training is not that of a finished one.
+        What it hands to `writer` is written after the block, and before the commit. The last save
+        of an interrupted training is not that of a finished one.
         """
         try:
             with checkpoint(step) as new:
                 new._prefers_background = not is_last
                 started = time.monotonic()
                 yield new
-                self._adapt_interval(time.monotonic() - started)
                 self.record.is_finished = is_finished
-                if self._session.ranks.rank == 0:
-                    self.record.save(new)
+                if written := self.writer.start(lambda: self._finish_save(new, started)):
+                    new.wait_for(written)
         except _SaveFailed as failure:
+            self.writer.discard()
             # The script must not fail because of a save that it did not ask for.
             notify(f"--auto-resume could not save, and the training goes on: {failure}")
             self.record.interval = min(2 * self.record.interval, _MAX_INTERVAL_SECONDS)
@@ -131,16 +137,29 @@ class Training:
         elif is_first:
             copy_whole(Path(copy), Path(path))
 
-    def _adapt_interval(self, pause: float) -> None:
+    def _finish_save(self, new: NewCheckpoint, started: float) -> None:
+        """Adapts the interval before the commit, from which the coordinator counts it."""
+        seconds = time.monotonic() - started
         # Any one save may have met a busy disk, so the shorter of the last two counts.
-        interval = _INTERVAL_PER_PAUSE * min(pause, self._pause or pause)
-        self._pause = pause
+        interval = _INTERVAL_PER_SAVE * min(seconds, self._save_seconds or seconds)
+        self._save_seconds = seconds
         self.record.interval = min(max(interval, MIN_INTERVAL_SECONDS), _MAX_INTERVAL_SECONDS)
         self._set_interval()
+        if self._session.ranks.rank == 0:
+            self.record.save(new)
 
     def _set_interval(self) -> None:
         if self._session.ranks.rank == 0:
             self._session.set_interval(self._fixed_interval or self.record.interval)
+
+
+def verify_early() -> None:
+    """Reads this rank's shard of the latest checkpoint while the script sets itself up."""
+    folder = os.environ.get("MUSTER_RESUME_DIR")
+    rank = os.environ.get("RANK") or os.environ.get("MUSTER_RANK", "")
+    if folder and rank.isdecimal() and os.environ.get(_VERIFYING_VARIABLE) != rank:
+        os.environ[_VERIFYING_VARIABLE] = rank
+        begin_verification(local_path(folder), [int(rank)])
 
 
 def may_attach() -> bool:
@@ -176,7 +195,9 @@ def _find(own: Record, ranks: Ranks) -> Training | None:
     while True:
         # The coordinator tells a job's programs apart, so the first training needs no name.
         name = f"auto-{_Process.first_number}-{_Process.joins + 1}" if _Process.joins else None
-        session, resume = _join_automatically(folder, name, ranks, every=every, keep=_KEEP)
+        session, resume = _join_automatically(
+            folder, name, ranks, every=every, keep=_KEEP, chooses_interval=not _fixed_interval()
+        )
         if not session.selection or not session.is_connected:
             return None
         _Process.joins += 1
