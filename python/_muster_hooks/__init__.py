@@ -55,7 +55,7 @@ def start_observers(folder: str) -> None:
     if failures:
         _report("send_start_failures", failures)
 
-    for _, _, module, _ in observers:
+    for module in ["attachments", "file_calls", "opened_files"]:
         sys.modules.pop(f"{__name__}.{module}", None)
     del sys.modules[__name__]
 

@@ -8,8 +8,14 @@ used.
 from __future__ import annotations
 
 import os
+
+# The program may replace the functions of `os`, as a test does with `mock.patch`.
+import posix
 import sys
 import time
+from stat import S_ISREG
+
+from . import file_calls
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,13 +33,19 @@ MAX_REMEMBERED = 50_000
 MAX_INPUTS = 200
 MAX_INPUTS_PER_FOLDER = 10
 MAX_INPUT_NOTES_BYTES = 256 << 10
+# After this many reads, the files of one type in a folder are data, whose reads are not noted. For
+# those in its subfolders, it takes twice as many, and so on.
+MAX_SOURCES_PER_FOLDER = 100
+MODULE_SUFFIXES = (".py", ".pyc")
 SYSTEM_FOLDERS = ("/etc/", "/lib/", "/opt/", "/run/", "/sys/", "/usr/", "/var/", f"{sys.prefix}/")
 TEMPORARY_FOLDERS = ["/tmp", "/var/tmp", "/dev/shm"]
 # The name of a copy that does not exist.
 UNKNOWN_VERSION = "0"
+# The kernel appends this to the path of an open file that has no name.
+DELETED = " (deleted)"
 # A program may rewrite a file at each step.
 WRITE_INTERVAL_NS = 1_000_000_000
-# These write in native code, which raises no audit event: the function, and its argument.
+# These write in native code, which Python does not see: the function, and its argument.
 NATIVE_WRITERS = {
     "torch.serialization": ("_open_zipfile_writer", 0),
     "safetensors.torch": ("serialize_file", 1),
@@ -62,24 +74,41 @@ class Observer:
         # The inputs that were noted, by the folders from which the program has named them.
         self._inputs: dict[str, set[str]] = {}
         self._input_count = 0
+        # The numbers of files that were read, by a folder, their depth below it, and their suffix.
+        self._read_counts: dict[tuple[str, int, str], int] = {}
+        # The suffixes of the files whose reads add nothing, by the folders that the program names.
+        self.ignored_reads: dict[str, tuple[str, ...]] = {}
+        self._directory: str | None = None
         self._is_full = False
+
+    def note_start(self) -> None:
         self._append("start", "", "/")
 
-    def observe(self, event: str, arguments: tuple[Any, ...]) -> None:
+    def note_open(self, opened: str, flags: int, descriptor: int) -> None:
         if self._is_full:
             return
-        if event == "os.rename":
-            self._note_write("write", arguments[1])
-            return
-
         self._wrap_native_writers()
-        path, mode, flags = arguments
-        if not flags & os.O_WRONLY and not flags & os.O_TRUNC and "w" not in (mode or ""):
-            self._note_read(path)
-        if flags & (os.O_WRONLY | os.O_RDWR):
-            self._note_write("write" if flags & os.O_TRUNC else "append", path)
-        elif self._input_count < MAX_INPUTS:
-            self._note_input(os.fsdecode(path))
+        is_written = flags & (os.O_WRONLY | os.O_RDWR)
+        # A file that is empty may just have been created.
+        may_be_new = is_written or flags & os.O_CREAT
+        if not flags & os.O_WRONLY and (not may_be_new or posix.fstat(descriptor).st_size):
+            self._note_read(opened, descriptor, is_input=not is_written)
+        if is_written and not self._is_unrecorded(opened):
+            kind = "write" if flags & os.O_TRUNC else "append"
+            self._note_write(kind, opened, _real_path(opened, descriptor))
+
+    def note_rename(self, target: str) -> None:
+        if not self._is_full and not self._is_unrecorded(target):
+            # A link that was renamed has not changed the file to which it points.
+            folder, name = os.path.split(target.rstrip("/"))
+            self._note_write("write", target, os.path.join(os.path.realpath(folder), name))
+
+    def note_new_directory(self) -> None:
+        self._directory = None
+        self.ignored_reads.clear()
+
+    def _is_unrecorded(self, written: str) -> bool:
+        return "__pycache__/" in written or self._is_library(written)
 
     def _is_library(self, path: str) -> bool:
         return path.startswith(self._skipped) or "/site-packages/" in path or _is_device(path)
@@ -91,42 +120,99 @@ class Observer:
         """Whether a path passes a link of the project, or an argument of the program names it."""
         return f"{os.path.abspath(opened)}/".startswith((self._root, *self._named))
 
-    def _in_project(self, path: str) -> str | None:
-        if self._is_library(path):
-            return None
-        path = os.path.realpath(path)
-        return path if path.startswith(self._root) else None
+    def _absolute(self, opened: str) -> str:
+        """Like `os.path.abspath`, without a system call for each file."""
+        if not opened.startswith("/"):
+            self._directory = self._directory or os.getcwd()
+            opened = f"{self._directory}/{opened}"
+        return os.path.normpath(opened)
 
-    def _note_read(self, name: Any) -> None:
-        opened = os.fsdecode(name)
-        bytecode = opened if opened.endswith(".pyc") else None
-        if bytecode:
-            # Python opens only the bytecode of a module that it has compiled before.
-            folder, _, compiled = opened.rpartition("__pycache__/")
-            opened = f"{folder}{compiled.partition('.')[0]}.py"
-        has_suffix = "." in opened.rpartition("/")[2][1:]
-        if has_suffix and not opened.endswith(self._suffixes):
-            return
-        path = self._in_project(opened)
-        if path is None or not os.path.isfile(path) or _is_in_checkpoint(path):
+    def _note_read(self, opened: str, descriptor: int, is_input: bool) -> None:
+        if opened.endswith(MODULE_SUFFIXES):
+            # The module may have a native writer, which the next open has to wrap.
+            self.ignored_reads.clear()
+            self._note_module(opened, descriptor)
             return
 
-        found = os.stat(path)
-        if self._noted.get(("read", path)) != found.st_ctime_ns:
-            self._remember("read", path, found.st_ctime_ns)
-            if bytecode and _is_outdated(bytecode, found):
-                version = UNKNOWN_VERSION
-            else:
-                version = "" if found.st_ctime_ns < self._since_ns else self._copy(path, found)
-            self._append("read", version, path)
+        folder, _, name = opened.rpartition("/")
+        suffix = name[name.rindex(".") :] if "." in name[1:] else ""
+        may_be_source = not suffix or suffix in self._suffixes
+        if self._is_library(opened):
+            return
+        wants_sources = may_be_source and self._note_unless_data(opened, suffix, descriptor)
+        wants_inputs = not is_input or self._note_input(opened)
+        # `/x.json` and `x.json` have the same key.
+        is_ignorable = suffix and (folder or opened == name)
+        ignored = self.ignored_reads.get(folder, ())
+        if is_ignorable and not wants_sources and not wants_inputs and suffix not in ignored:
+            if len(self.ignored_reads) >= MAX_REMEMBERED:
+                self.ignored_reads.clear()
+            self.ignored_reads[folder] = (*ignored, suffix)
 
-    def _note_input(self, opened: str) -> None:
-        """Notes the size and the times of a file. The agent hashes it after the run."""
+    def _note_module(self, opened: str, descriptor: int) -> None:
+        if self._is_library(opened):
+            return
+        if opened.endswith(".py"):
+            self._note_source(_real_path(opened, descriptor), posix.fstat(descriptor))
+            return
+
+        # Python opens only the bytecode of a module that it has compiled before.
+        folder, _, compiled = opened.rpartition("__pycache__/")
+        path = os.path.realpath(f"{folder}{compiled.partition('.')[0]}.py")
+        self._note_source(path, os.stat(path), bytecode=opened)
+
+    def _note_unless_data(self, opened: str, suffix: str, descriptor: int) -> bool:
+        """Notes a file that may be a source. Returns false if it belongs to a data set."""
+        groups: list[tuple[str, int, str]] = []
+        folder = self._absolute(opened).rpartition("/")[0]
+        # The subfolders of a project have nothing in common.
+        while not groups or not self._root.startswith(f"{folder}/"):
+            groups.append((folder, len(groups), suffix))
+            folder = folder.rpartition("/")[0]
+        counts = self._read_counts
+        if any(counts.get(group, 0) >= _data_threshold(group[1]) for group in groups):
+            return False
+
+        path = _real_path(opened, descriptor)
+        is_new = ("read", path) not in self._noted
+        self._note_source(path, posix.fstat(descriptor))
+        if is_new:
+            if len(counts) >= MAX_REMEMBERED:
+                counts.clear()
+            for group in groups:
+                counts[group] = counts.get(group, 0) + 1
+                folder, depth, _ = group
+                if counts[group] == _data_threshold(depth):
+                    self._append("data", f"{depth}{suffix}", os.path.realpath(f"{folder}/"))
+        return True
+
+    def _note_source(self, path: str, found: os.stat_result, bytecode: str | None = None) -> None:
+        # An editor may have replaced the file since it was opened.
+        if path.endswith(DELETED):
+            path = path[: -len(DELETED)]
+        if self._noted.get(("read", path)) == found.st_ctime_ns:
+            return
+        self._remember("read", path, found.st_ctime_ns)
+        if not path.startswith(self._root) or not S_ISREG(found.st_mode) or _is_in_checkpoint(path):
+            return
+
+        if bytecode and _is_outdated(bytecode, found):
+            version = UNKNOWN_VERSION
+        else:
+            version = "" if found.st_ctime_ns < self._since_ns else self._copy(path, found)
+        self._append("read", version, path)
+
+    def _note_input(self, opened: str) -> bool:
+        """Notes the size and the times of a file, which the agent hashes after the run.
+
+        Returns whether other files of its folder may be noted.
+        """
         folder = opened.rpartition("/")[0]
         noted = self._inputs.get(folder, ())
-        is_known = opened in noted or len(noted) >= MAX_INPUTS_PER_FOLDER
-        if is_known or opened.endswith((".py", ".pyc")) or self._is_library(opened):
-            return
+        if self._input_count >= MAX_INPUTS or len(noted) >= MAX_INPUTS_PER_FOLDER:
+            return False
+        if opened in noted:
+            return True
         path = os.path.abspath(opened)
         if path.startswith(self._root):
             is_input = "/.git/" not in path and not _is_in_checkpoint(path)
@@ -134,18 +220,20 @@ class Observer:
             is_of_tools = "/." in path or self._is_cache(path) or path.startswith(self._temporary)
             is_input = not is_of_tools and not path.startswith(SYSTEM_FOLDERS)
         if not is_input or not os.path.isfile(path):
-            return
+            # Only the name of a hidden file sets it apart from its neighbours.
+            return is_input or os.path.basename(path).startswith(".")
 
         found = os.stat(path)
         self._inputs.setdefault(folder, set()).add(opened)
         self._input_count += 1
-        notes = os.open(f"{self._folder}/inputs", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        notes = posix.open(f"{self._folder}/inputs", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         try:
-            if os.fstat(notes).st_size < MAX_INPUT_NOTES_BYTES:
+            if posix.fstat(notes).st_size < MAX_INPUT_NOTES_BYTES:
                 note = f"{found.st_size} {found.st_mtime_ns} {found.st_ctime_ns} {path}\0"
-                os.write(notes, os.fsencode(note))
+                posix.write(notes, os.fsencode(note))
         finally:
-            os.close(notes)
+            posix.close(notes)
+        return True
 
     def _copy(self, path: str, found: os.stat_result) -> str:
         """Returns the name of this version of a file. The copy is missing if it exceeds a limit."""
@@ -158,16 +246,14 @@ class Observer:
             with open(path, "rb") as source, open(temporary, "wb") as copy:
                 copy.write(source.read(MAX_SOURCE_BYTES))
             if os.stat(path).st_ctime_ns == found.st_ctime_ns:
-                os.rename(temporary, f"{self._folder}/{name}")
+                posix.rename(temporary, f"{self._folder}/{name}")
         except OSError:
             pass
         return name
 
-    def _note_write(self, kind: str, name: Any) -> None:
-        opened = os.fsdecode(name)
-        if "__pycache__/" in opened or self._is_library(opened):
+    def _note_write(self, kind: str, opened: str, path: str) -> None:
+        if path.endswith(DELETED):
             return
-        path = os.path.realpath(opened)
         is_outside = not path.startswith(self._root)
         if is_outside and (self._is_cache(path) or _is_device(path) or path.startswith("/proc/")):
             return
@@ -186,17 +272,17 @@ class Observer:
 
     def _append(self, kind: str, detail: str, path: str, is_outside: bool = False) -> None:
         # The file does not stay open, because a program may close any descriptor.
-        journal = os.open(f"{self._folder}/journal", os.O_WRONLY | os.O_APPEND)
+        journal = posix.open(f"{self._folder}/journal", os.O_WRONLY | os.O_APPEND)
         try:
-            size = os.fstat(journal).st_size
+            size = posix.fstat(journal).st_size
             self._is_full = size >= MAX_JOURNAL_BYTES
             if size < (MAX_BYTES_WITH_OUTSIDE if is_outside else MAX_JOURNAL_BYTES):
-                os.write(journal, os.fsencode(f"{kind} {detail} {path}\0"))
+                posix.write(journal, os.fsencode(f"{kind} {detail} {path}\0"))
         except OSError:
             # A journal with a gap would be taken for complete. This also works on a full disk.
-            os.ftruncate(journal, MAX_JOURNAL_BYTES)
+            posix.ftruncate(journal, MAX_JOURNAL_BYTES)
         finally:
-            os.close(journal)
+            posix.close(journal)
 
     def _wrap_native_writers(self) -> None:
         for name, (function, position) in list(self._unwrapped.items()):
@@ -207,14 +293,28 @@ class Observer:
 
     def _noting_writes(self, function: Any, position: int) -> Any:
         def write(*arguments: Any, **keywords: Any) -> Any:
-            try:  # noqa: SIM105 (contextlib is not loaded yet)
-                self._note_write("write", arguments[position])
+            try:
+                opened = os.fsdecode(arguments[position])
+                if not self._is_unrecorded(opened):
+                    self._note_write("write", opened, os.path.realpath(opened))
             except (IndexError, OSError, TypeError, ValueError):
                 # It writes to a buffer.
                 pass
             return function(*arguments, **keywords)
 
         return write
+
+
+def _real_path(opened: str, descriptor: int) -> str:
+    """Takes one system call, where `os.path.realpath` takes one for each folder."""
+    try:
+        return posix.readlink(f"/proc/self/fd/{descriptor}")
+    except FileNotFoundError:
+        return os.path.realpath(opened)
+
+
+def _data_threshold(depth: int) -> int:
+    return MAX_SOURCES_PER_FOLDER * (depth + 1)
 
 
 def _is_device(path: str) -> bool:
@@ -257,19 +357,6 @@ def _repository_of(directory: str) -> str:
 
 
 def start(folder: str) -> None:
-    add_hook = sys.addaudithook
-    observe = Observer(folder).observe
-
-    def audit(event: str, arguments: tuple[Any, ...]) -> None:
-        # Python calls this very often, for example for each `id()`.
-        if event == "open" or event == "os.rename":
-            try:
-                observe(event, arguments)
-            except TimeoutError:
-                # The handler of a signal has raised it.
-                raise
-            except (OSError, RecursionError, TypeError, ValueError):
-                # The program opens a descriptor, or a path that it will not find.
-                pass
-
-    add_hook(audit)
+    observer = Observer(folder)
+    file_calls.watch(observer)
+    observer.note_start()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import ctypes
+import gc
 import importlib.machinery
 import os
 import resource
@@ -153,6 +154,17 @@ def layer_packages(request: Any) -> str | None:
     return site.getsitepackages()[0].replace(sys.prefix, layer)
 
 
+def start_observers(folder: str) -> None:
+    """The hooks search the imported modules for functions of `os`, and miss frozen objects."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    gc.unfreeze()
+    __import__(HOOKS).start_observers(folder)
+    gc.freeze()
+    if was_enabled:
+        gc.enable()
+
+
 def has_hooks(folder: str) -> bool:
     """Whether this is the folder in which the shim has installed Muster's `sitecustomize`."""
     return all(os.path.exists(f"{folder}/{name}") for name in (HOOKS, "sitecustomize.py"))
@@ -192,7 +204,7 @@ def reset_interpreter(request: Any, imported: set[str]) -> None:
     sys.path[:0] = search_path(request)
     sys.executable = request["python"]
     for folder in filter(has_hooks, search_path(request)):
-        __import__(HOOKS).start_observers(folder)
+        start_observers(folder)
     modules: dict[str, Any] = sys.modules
     if "multiprocessing.process" in modules:
         modules["multiprocessing.process"].ORIGINAL_DIR = os.getcwd()

@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 SOURCES = Path(__file__).parents[1] / "_muster_hooks"
+# The observer relies on details of CPython, so try each new version with this variable.
+PYTHON = os.environ.get("MUSTER_TEST_PYTHON", sys.executable)
 
 
 class Run:
@@ -22,13 +24,13 @@ class Run:
         shutil.copy(SOURCES / "sitecustomize.py", self.folder)
         shutil.copytree(SOURCES, self.folder / SOURCES.name)
 
-    def start(self, program, since_ns=None):
+    def start(self, program, since_ns=None, arguments=("-c",)):
         """Returns the output, and the records of the journal by their kind and path."""
         since_ns = time.time_ns() if since_ns is None else since_ns
         (self.opened / "scope").write_text(f"{since_ns}\0.py .json\0{self.project}")
         (self.opened / "journal").write_text("")
         output = subprocess.check_output(
-            [sys.executable, "-c", program],
+            [PYTHON, *arguments, program],
             cwd=self.project,
             env={"PYTHONPATH": str(self.folder)},
             stderr=subprocess.STDOUT,
@@ -109,3 +111,171 @@ def test_the_files_of_a_data_set_leave_room_for_other_inputs(run):
     notes = [note.split(" ") for note in (run.opened / "inputs").read_text().split("\0")[:-1]]
     expected = [("3", str(run.project / name)) for name in names[:10] + names[-1:]]
     assert [(size, path) for size, _, _, path in notes] == expected
+
+
+PRELUDE = """
+import ctypes, importlib.util, io, os, pathlib, posix, runpy, shutil, subprocess, sys, tempfile
+import _io
+folder = os.open("sub", os.O_RDONLY)
+class Subclass(io.FileIO): pass
+def in_fork(work):
+    if os.fork() == 0:
+        work()
+        os._exit(0)
+    os.wait()
+"""
+READS = [
+    "open(PATH)",
+    "open(PATH.encode())",
+    "open(PATH, 'r+')",
+    "_io.open(PATH)",
+    "io.FileIO(pathlib.Path(PATH))",
+    "Subclass(PATH)",
+    "io.open_code(os.path.abspath(PATH))",
+    "os.open(PATH, os.O_RDONLY)",
+    "posix.open(path=NAME, flags=os.O_RDONLY, dir_fd=folder)",
+    "open(NAME, opener=lambda name, flags: os.open(name, flags, dir_fd=folder))",
+    "pathlib.Path(PATH).read_text()",
+    "runpy.run_path(PATH)",
+    "shutil.copy(PATH, 'copy')",
+    "ctypes.pythonapi.PyFile_OpenCode.restype = ctypes.py_object; "
+    "ctypes.pythonapi.PyFile_OpenCode(PATH.encode())",
+    "subprocess.run([sys.executable, PATH])",
+    "in_fork(lambda: open(PATH))",
+]
+WRITES = [
+    "open(PATH, 'w')",
+    "open(PATH, 'w+')",
+    "io.FileIO(PATH, 'w')",
+    "os.open(NAME, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, dir_fd=folder)",
+    "pathlib.Path(PATH).write_text('')",
+    "shutil.copy('/etc/passwd', PATH)",
+    "shutil.move(temporary(), PATH)",
+    "os.rename(temporary(), PATH)",
+    "os.replace(src=temporary(), dst=NAME, dst_dir_fd=folder)",
+    "pathlib.Path(temporary()).replace(PATH)",
+    "os.symlink('.', 'link'); os.replace('link', PATH)",
+    "in_fork(lambda: open(PATH, 'w'))",
+]
+
+
+def program_of(statements):
+    """Each statement gets a file of its own."""
+    lines = [
+        f"NAME = '{index}.json'; PATH = 'sub/' + NAME; {it}" for index, it in enumerate(statements)
+    ]
+    return PRELUDE + "\n".join(lines)
+
+
+def unnoted(statements, kind, records):
+    return [it for index, it in enumerate(statements) if (kind, f"sub/{index}.json") not in records]
+
+
+def test_every_way_to_read_a_file_is_noted(run):
+    (run.project / "sub").mkdir()
+    for index in range(len(READS)):
+        (run.project / "sub" / f"{index}.json").write_text("{}")
+    assert unnoted(READS, "read", run.start(program_of(READS))[1]) == []
+
+
+def test_every_way_to_write_a_file_is_noted(run):
+    (run.project / "sub").mkdir()
+    temporary = "def temporary(): return tempfile.NamedTemporaryFile(dir='.', delete=False).name\n"
+    unnamed = "\ntempfile.TemporaryFile(dir='.')"
+    _, records = run.start(temporary + program_of(WRITES) + unnamed)
+    assert unnoted(WRITES, "write", records) == []
+    # A record of a folder would make all of its files outputs.
+    assert [key for key in records if key[0] == "read" or key[1] in (".", "sub")] == []
+
+
+def test_the_script_is_noted(run):
+    (run.project / "train.py").write_text("")
+    assert run.start("train.py", arguments=())[1] == {("read", "train.py"): ""}
+    assert run.start("train", arguments=["-m"])[1] == {("read", "train.py"): ""}
+
+
+def test_names_that_were_bound_before_the_start_are_watched(run):
+    (run.folder / "sitecustomize.py").unlink()
+    program = f"""
+import os, pathlib, pickle
+from os import replace as move
+class Files:
+    create = os.open
+__import__("_muster_hooks").start_observers({str(run.folder)!r})
+Files().create("a", os.O_WRONLY | os.O_CREAT)
+pickle.loads(pickle.dumps(move))("a", "b")
+pathlib.Path("b").rename("c")
+"""
+    assert list(run.start(program)[1]) == [("append", "a"), ("write", "b"), ("write", "c")]
+
+
+def test_the_program_cannot_tell_that_it_is_observed(run):
+    program = """
+import copy, inspect, io, os, pickle, posix, shutil, sys, traceback, warnings
+from unittest import mock
+
+for function in [open, os.open, os.rename, os.replace, os.chdir]:
+    holder = type("Holder", (), {"function": function})()
+    print(function, function.__name__, function.__qualname__, function.__module__, function.__doc__)
+    print(inspect.signature(function), inspect.isbuiltin(function), pickle.dumps(function))
+    print(holder.function is function, copy.deepcopy(function) is function)
+    print(function in os.supports_dir_fd, function in os.supports_fd)
+    try:
+        function()
+    except TypeError as error:
+        print(error)
+print(os.open is posix.open, shutil.rmtree.avoids_symlink_attacks)
+
+with mock.patch("builtins.open", mock.mock_open(read_data="text")):
+    print(open("missing").read())
+with mock.patch("os.rename", autospec=True) as rename:
+    os.rename("a", "b")
+with mock.patch("os.open") as patched, open("file", "w") as file:
+    print(file, vars(file.buffer.raw), rename.call_args, patched.call_count)
+    file.buffer.raw.name = "other"
+    print(file.name)
+    del file.buffer.raw.name
+
+warnings.simplefilter("always")
+open("file", "rb", buffering=1)
+for call in [lambda: open("missing"), lambda: os.rename("missing", "b")]:
+    try:
+        call()
+    except OSError as error:
+        frames = [it.name for it in traceback.extract_tb(error.__traceback__)]
+        print(error, error.__context__, frames if sys.version_info >= (3, 11) else frames[:2])
+"""
+    observed, _ = run.start(program)
+    (run.folder / "sitecustomize.py").unlink()
+    assert observed == run.start(program)[0]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "depth", "noted"), [("data/{}.json", 0, 100), ("data/{}/label.json", 1, 200)]
+)
+def test_the_labels_of_a_data_set_are_noted_as_a_whole(run, pattern, depth, noted):
+    labels = [pattern.format(number) for number in range(500)]
+    others = ["config.json", f"{labels[0]}.py", f"other/{labels[0]}"]
+    for name in labels + others:
+        (run.project / name).parent.mkdir(parents=True, exist_ok=True)
+        (run.project / name).write_text("{}")
+    program = f"""
+import os
+for name in {labels}: open(name).close()
+open({labels[-1]!r}, "w")
+open("data/../config.json")
+open({others[1]!r})
+open({labels[-2]!r})
+os.chdir("other")
+open({labels[0]!r})
+"""
+    expected = {("read", name): "" for name in labels[:noted] + others}
+    _, records = run.start(program)
+    assert records.pop(("write", labels[-1]))
+    assert records == {**expected, ("data", "data"): f"{depth}.json"}
+
+
+def test_a_source_that_is_read_often_does_not_become_data(run):
+    (run.project / "config.json").write_text("{}")
+    program = "for _ in range(500): open('config.json').close()"
+    assert run.start(program)[1] == {("read", "config.json"): ""}

@@ -1,8 +1,8 @@
 //! Decides what a run in the user's folder has read and written, from the journal of its Python
 //! processes and from the times of the files (ADR 88).
 
-use std::collections::BTreeMap;
-use std::ffi::OsStr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -30,6 +30,16 @@ pub struct Journal {
     /// The different versions that were read before the run wrote the file itself.
     reads: BTreeMap<PathBuf, Vec<Version>>,
     writes: BTreeMap<PathBuf, Write>,
+    /// The files of which a process has read so many that it has stopped noting them.
+    data: BTreeMap<PathBuf, BTreeSet<DataFiles>>,
+}
+
+/// The files of one type at one depth below a folder.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct DataFiles {
+    /// The number of folders in between.
+    depth: usize,
+    extension: OsString,
 }
 
 /// The last time at which a file was opened for writing, or got its name.
@@ -131,7 +141,16 @@ impl Journal {
                     versions.push(version);
                 }
             }
+            b"data" => {
+                let (depth, extension) = detail.split_once('.').unwrap_or((detail, ""));
+                let files = DataFiles { depth: depth.parse().ok()?, extension: extension.into() };
+                self.data.entry(path.to_owned()).or_default().insert(files);
+            }
             b"write" | b"append" => {
+                // The run may have read what it overwrites.
+                if self.is_data(path) && !self.has_written(path) {
+                    self.reads.entry(path.to_owned()).or_insert_with(|| vec![Version::AtStart]);
+                }
                 let write =
                     Write { time_ns: detail.parse().ok()?, keeps_content: kind != b"write" };
                 self.writes.insert(path.to_owned(), write);
@@ -146,8 +165,17 @@ impl Journal {
         path.ancestors().filter_map(|it| self.writes.get(it).copied()).max()
     }
 
+    fn is_data(&self, path: &Path) -> bool {
+        let extension = path.extension().unwrap_or_default();
+        path.ancestors().skip(1).enumerate().any(|(depth, folder)| {
+            let mut files = self.data.get(folder).into_iter().flatten();
+            files.any(|it| it.depth == depth && it.extension == extension)
+        })
+    }
+
+    /// Whether the run has read a file, or the data set to which it belongs.
     pub fn has_read(&self, path: &Path) -> bool {
-        self.reads.contains_key(path)
+        self.reads.contains_key(path) || self.is_data(path) && !self.has_written(path)
     }
 
     pub fn has_written(&self, path: &Path) -> bool {
@@ -180,11 +208,12 @@ impl Journal {
         let code = |version, is_certain| Role::Code { version, is_certain };
         match self.reads.get(path).map(Vec::as_slice) {
             Some([first, later @ ..]) => {
-                code(first.clone(), later.is_empty() && (self.is_complete || !has_changed))
+                let has_all_reads = self.is_complete && !self.is_data(path);
+                code(first.clone(), later.is_empty() && (has_all_reads || !has_changed))
             }
             _ if !self.is_complete => code(Version::AtStart, !has_changed),
             _ if self.written(path).is_some() => Role::OwnOutput,
-            _ if is_earlier_output => Role::EarlierOutput,
+            _ if is_earlier_output && !self.is_data(path) => Role::EarlierOutput,
             // Native code and other programs read files unobserved.
             _ => code(Version::AtStart, !has_changed || self.sees_all_imports && is_module(path)),
         }
@@ -534,6 +563,23 @@ mod tests {
         }
         assert!(!Journal::parse(b"start  /\0write x /d\0").is_complete);
         assert!(!Journal::parse(b"").is_complete);
+    }
+
+    #[test]
+    fn any_file_of_a_data_set_may_have_been_read() {
+        let journal = Journal::parse(
+            b"start  /\0write 1 /d/a/own.json\0data 1.json /d\0write 2 /d/a/b.json\0",
+        );
+        let role = |path: &str, has_changed| journal.role_of(path.as_ref(), true, has_changed);
+        let code = |is_certain| Role::Code { version: Version::AtStart, is_certain };
+        assert!(journal.is_complete && journal.has_read("/d/x/y.json".as_ref()));
+        assert_eq!(role("/d/x/y.json", false), code(true));
+        assert_eq!(role("/d/x/y.json", true), code(false));
+        assert_eq!(role("/d/a/b.json", true), code(false));
+        assert_eq!(role("/d/a/own.json", true), Role::OwnOutput);
+        for other in ["/d/y.json", "/d/x/y.yaml", "/d/x/y/z.json"] {
+            assert_eq!(role(other, false), Role::EarlierOutput);
+        }
     }
 
     fn model_and_log(is_kept: bool) -> [Output; 2] {
