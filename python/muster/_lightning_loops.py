@@ -62,8 +62,15 @@ def loader_states(checkpoint: dict[str, Any]) -> list[Any]:
     return states
 
 
-def restore_position(trainer: Any, progress: Progress, states: list[Any]) -> None:
-    """Moves the loaders to the saved batch, and restores the random state."""
+def restore_position(
+    trainer: Any, progress: Progress, states: list[Any], replay: Callable[[], None] | None = None
+) -> None:
+    """Moves the loaders to the saved batch, and restores the random state.
+
+    Args:
+        replay: Fetches the finished batches of the epoch again, from a better record than the
+            random state at its start.
+    """
     loop = trainer.fit_loop
     package = type(loop._combined_loader).__module__.partition(".utilities.")[0]
     helpers = sys.modules[f"{package}.loops.fit_loop"]
@@ -80,12 +87,15 @@ def restore_position(trainer: Any, progress: Progress, states: list[Any]) -> Non
             next(fetcher, None)
     elif progress.batches:
         warnings.filterwarnings("ignore", "You're resuming from a checkpoint that ended before")
-        restore_random_state(progress.epoch_random_state)
-        fetcher = iter(loop._data_fetcher)
-        for _ in range(progress.batches):
-            next(fetcher, None)
+        if replay:
+            replay()
+        else:
+            restore_random_state(progress.epoch_random_state)
+            fetcher = iter(loop._data_fetcher)
+            for _ in range(progress.batches):
+                next(fetcher, None)
         # Lightning adds the finished batches to this count.
-        fetcher.fetched -= progress.batches
+        loop._data_fetcher.fetched -= progress.batches
     if progress.batches == 0:
         # Start the next epoch as usual. With `max_steps`, Lightning would continue the last.
         loop.epoch_loop.restarting = loop._resuming_from_checkpoint = False

@@ -7,6 +7,7 @@ mod amd_gpus;
 mod applied_folders;
 mod artifacts;
 mod auto_resume;
+mod auto_resume_settings;
 mod browser;
 mod claim_merges;
 mod clocks;

@@ -14,18 +14,22 @@ from weakref import WeakSet
 
 import torch
 
-from muster import _lightning_loops
+from muster import NewCheckpoint, _lightning_loops
 from muster._best_model import distribute
-from muster._callbacks import Progress, capture_random_state, exit_if_stopping, restore_random_state
+from muster._callbacks import Progress, capture_random_state, exit_if_stopping
 from muster._gradient_order import GradientOrder
 from muster._lightning_loops import MODEL_FILE
 from muster._patches import replaced
 
-from . import fingerprint, joining, support
+from . import fingerprint, joining, supplement, support
+from .changes import ModelChanges
 from .joining import Training, portable
 from .lightning_files import OwnCheckpoints, written_after
+from .lightning_position import LightningPosition
 from .record import Facts
 from .signals import HandledSignals
+from .step_check import StepCheck
+from .step_sample import StepSample
 
 _OLDEST_VERSION = (2, 2)
 # A `ModelCheckpoint` without a folder gets one at its first use, with a new number at each start.
@@ -56,7 +60,8 @@ def _model_checkpoints(trainer: Any, package: Any) -> list[Any]:
 def _may_attach(trainer: Any, package: Any) -> bool:
     needs = {
         trainer._checkpoint_connector: "_restore_modules_and_callbacks restore_callbacks",
-        trainer.fit_loop: "_can_stop_early _combined_loader _data_fetcher _data_source on_run_end",
+        trainer.fit_loop: "_can_stop_early _combined_loader _data_fetcher _data_source on_run_end "
+        "_should_reload_train_dl setup_data",
         trainer.fit_loop.epoch_loop: "_is_training_done batch_progress on_advance_end",
     }
     if trainer.fast_dev_run or not joining.may_attach():
@@ -164,6 +169,16 @@ class _AutoResume:
         # Unlike a checkpoint, the journal does not move to another node.
         self._superseded = written_after(journal, self._step).union(self._progress.superseded)
         self._own = [OwnCheckpoints(it, journal, self._superseded, stack) for it in own]
+        self._saved = saved = supplement.load(resume, trainer.global_rank, trainer.world_size)
+        self._position = LightningPosition(
+            trainer, package, saved["position"] if saved else None, stack
+        )
+        self._check = StepCheck(
+            training,
+            trainer.global_rank,
+            saved["fingerprint"] if saved else None,
+            lambda: StepSample(trainer.lightning_module, trainer.optimizers),
+        )
 
         trainer.callbacks.append(self)
         stack.callback(self._detach)
@@ -231,25 +246,36 @@ class _AutoResume:
         self._has_started = True
         self._step = trainer.global_step
         self._order = GradientOrder(trainer.strategy.model, self._training.resume)
-        if self._training.resume:
-            _lightning_loops.restore_position(trainer, self._progress, self._loader_states)
-            last_hook = trainer.strategy.on_train_start
-
-            def restore_after_hooks() -> None:
-                last_hook()
-                restore_random_state(self._progress.random_state)
-
-            # The other hooks of this event ran only once in the undisturbed training.
-            hook = replaced(trainer.strategy, on_train_start=restore_after_hooks)
-            self._stack.enter_context(hook)
+        hook = functools.partial(self._after_start, trainer.strategy.on_train_start)
+        self._stack.enter_context(replaced(trainer.strategy, on_train_start=hook))
         _lightning_loops.attach(trainer, self._after_batch, self._after_epoch)
+
+    def _after_start(self, last_hook: Any) -> None:
+        """Follows the other hooks of `on_train_start`, which an undisturbed training runs once."""
+        last_hook()
+        trainer = self._trainer
+        self._changes = ModelChanges(trainer.lightning_module, accumulate_grad_batches=trainer)
+        if not self._training.resume:
+            return
+        if self._saved:
+            self._changes.restore(self._saved["changes"])
+        self._position.restore(self._progress, self._loader_states)
+        self._check.compare_restored([])
 
     def on_train_epoch_start(self, trainer: Any, *_: Any) -> None:
         if trainer.current_epoch > 0:
             self._progress.epoch_random_state = capture_random_state()
 
-    def on_train_batch_start(self, *_: Any) -> None:
+    def on_train_batch_start(self, trainer: Any, module: Any, batch: Any, *_: Any) -> None:
         self._signals.watch()
+        self._check.add_batch(self._step + 1, batch)
+
+    def on_before_backward(self, trainer: Any, module: Any, loss: Any) -> None:
+        self._check.add_loss(loss)
+
+    def on_train_batch_end(self, trainer: Any, *_: Any) -> None:
+        if trainer.global_step != self._step:
+            self._check.finish_step()
 
     def _after_batch(self) -> None:
         trainer, loop = self._trainer, self._trainer.fit_loop.epoch_loop
@@ -306,6 +332,7 @@ class _AutoResume:
                 own.callback.state_key: portable(own.callback.dirpath) for own in self._own
             }
             self._training.save_rank_state(new, asdict(progress))
+            self._save_supplement(new)
             self._order.save(new)
             path = new.shared(MODEL_FILE)
             self._training.write_together(lambda: self._write(path))
@@ -313,6 +340,15 @@ class _AutoResume:
                 self._training.pin_best(new, path, Path(best.callback.best_model_path).name)
         for own in self._own:
             own.has_saved = False
+
+    def _save_supplement(self, new: NewCheckpoint) -> None:
+        state = supplement.Supplement(
+            ranks=self._trainer.world_size,
+            changes=self._changes.capture(),
+            position=self._position.save(),
+            fingerprint=self._check.note_checkpoint(new, []),
+        )
+        supplement.save(new, self._trainer.global_rank, state)
 
     def _write(self, path: Path) -> None:
         """Like `save_checkpoint`, without the barrier, which a rank that fails would miss."""

@@ -15,7 +15,7 @@ import torch
 import transformers
 from transformers.trainer_callback import TrainerCallback
 
-from muster import Error
+from muster import Error, NewCheckpoint
 from muster._best_model import values_of_all_ranks
 from muster._callbacks import capture_random_state, exit_if_stopping, restore_random_state
 from muster._gradient_order import GradientOrder
@@ -23,10 +23,15 @@ from muster._identity import local_path
 from muster._patches import replaced
 from muster._trainer_files import FOLDER, distribute_best, folder_of_step, resume_path
 
-from . import fingerprint, joining, support, trainer_snapshot
+from . import fingerprint, joining, supplement, support, trainer_snapshot
+from .changes import ModelChanges
 from .joining import Training, portable
 from .record import Facts
+from .side_models import SideModels
 from .signals import HandledSignals
+from .step_check import StepCheck
+from .step_sample import StepSample
+from .trainer_position import TrainerPosition
 
 _OLDEST_VERSION = (4, 46)
 _METHODS = (
@@ -117,6 +122,41 @@ class AutoResume(TrainerCallback):
         load_best = functools.partial(self._load_best, trainer._load_best_model)
         stack.enter_context(replaced(trainer, _load_best_model=load_best))
 
+        args, handler = trainer.args, trainer.callback_handler
+        self._saved = saved = supplement.load(training.resume, args.process_index, args.world_size)
+        self._position = TrainerPosition(
+            trainer, saved["position"] if saved else None, self._restore_after_replay, stack
+        )
+        self._check = StepCheck(
+            training,
+            args.process_index,
+            saved["fingerprint"] if saved else None,
+            lambda: StepSample(trainer.model, [trainer.optimizer]),
+        )
+        self._is_restoring = training.resume is not None
+        # Whether the checkpoint is from the start of a step, whose batches had been fetched.
+        self._has_fetched = False
+        begin = functools.partial(self._begin_training, handler.on_train_begin)
+        stack.enter_context(replaced(handler, on_train_begin=begin))
+        train_batch = functools.partial(self._train_batch, trainer.training_step)
+        stack.enter_context(replaced(trainer, training_step=train_batch))
+
+    def _begin_training(self, call_callbacks: Any, *arguments: Any, **options: Any) -> Any:
+        """What the callbacks set up at each start is no change that has to be saved."""
+        control = call_callbacks(*arguments, **options)
+        self._changes = ModelChanges(self._trainer.model)
+        self._side_models = SideModels(self._trainer)
+        if self._training.resume and self._saved:
+            self._changes.restore(self._saved["changes"])
+            self._side_models.restore(self._training.resume)
+        return control
+
+    def _train_batch(self, train: Any, model: Any, inputs: Any, *rest: Any, **options: Any) -> Any:
+        self._check.add_batch(self._trainer.state.global_step + 1, inputs)
+        loss = train(model, inputs, *rest, **options)
+        self._check.add_loss(loss)
+        return loss
+
     def on_train_begin(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         resume = self._training.resume
         if resume and state.global_step != resume.step:
@@ -132,16 +172,28 @@ class AutoResume(TrainerCallback):
     def on_epoch_begin(self, *_: Any, **__: Any) -> None:
         self._until_first_epoch.close()
         self._signals.watch()
-        self.on_step_begin()
+        if self._is_restoring and not self._has_fetched:
+            self._is_restoring = False
+            self._check.compare_restored([])
+        self._save_if_due()
 
     def on_step_begin(self, *_: Any, **__: Any) -> None:
-        # A resumed Trainer restores the random state at this point, and does not repeat the
-        # evaluation or the save that follows a step.
+        if self._is_restoring:
+            self._is_restoring = False
+            if self._position.is_replayed:
+                self._restore_after_replay()
+            self._check.compare_restored(self._position.batches)
+        self._save_if_due()
+
+    def _save_if_due(self) -> None:
+        # A resumed Trainer does not repeat the evaluation or the save that follows a step.
         if self._is_due:
             self._save(is_last=False)
         exit_if_stopping()
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        self._position.batches = []
+        self._check.finish_step()
         self._order.finish_step()
         self._is_due = self._training.finish_step(state.global_step)
 
@@ -178,6 +230,17 @@ class AutoResume(TrainerCallback):
                 if is_best:
                     self._training.pin_best(new, folder.parent / name, f"checkpoint-{step}")
             self._training.save_rank_state(new, self._rank_state(is_last, is_finished))
+            self._save_supplement(new)
+
+    def _save_supplement(self, new: NewCheckpoint) -> None:
+        self._side_models.save(self._training, new)
+        state = supplement.Supplement(
+            ranks=self._trainer.args.world_size,
+            changes=self._changes.capture(),
+            position=self._position.save(),
+            fingerprint=self._check.note_checkpoint(new, self._position.batches),
+        )
+        supplement.save(new, self._trainer.args.process_index, state)
 
     def _was_interrupted(self) -> bool:
         state = self._trainer.state
@@ -219,6 +282,7 @@ class AutoResume(TrainerCallback):
             "operations": trainer.current_flos,
             "first_step": getattr(trainer, "_initial_global_step", 0),
             "seconds": time.time() - self._started,
+            "has_fetched": bool(self._position.batches),
             "weights": self._sample_weights(),
             "random_state": capture_random_state(),
         }
@@ -227,6 +291,7 @@ class AutoResume(TrainerCallback):
         trainer = self._trainer
         self._check_weights(saved["weights"])
         self._restore_losses(saved)
+        self._has_fetched = saved.get("has_fetched", False)
         trainer.current_flos = saved["operations"]
         # For example, the patience that early stopping has used up.
         for callback, (name, exported) in zip(self._stateful_callbacks(), saved["callbacks"]):
@@ -239,13 +304,13 @@ class AutoResume(TrainerCallback):
         self._until_first_epoch.enter_context(replaced(trainer.args, eval_on_start=False))
 
         assert self.resume_path
+        self._load_random_state = functools.partial(trainer._load_rng_state, self.resume_path)
         if not any(Path(self.resume_path).glob("rng_state*")):
             # The checkpoint is a snapshot.
-            self._stack.enter_context(
-                replaced(
-                    trainer, _load_rng_state=lambda *_: restore_random_state(saved["random_state"])
-                )
-            )
+            self._load_random_state = functools.partial(restore_random_state, saved["random_state"])
+        # The Trainer's moment for this suits only the position that it finds itself.
+        load = (lambda: None) if self._position.is_replayed else self._load_random_state
+        self._stack.enter_context(replaced(trainer, _load_rng_state=lambda *_: load()))
         if saved["has_stopped_early"] or trainer.state.global_step >= trainer.state.max_steps:
             # The Trainer would run one more step before it checks whether to stop.
             control.should_training_stop = True
@@ -258,6 +323,12 @@ class AutoResume(TrainerCallback):
             self._stack.enter_context(replaced(trainer, **idle))
             self._has_saved_end = self._training.record.is_finished
             restore_random_state(saved["random_state"])
+
+    def _restore_after_replay(self) -> None:
+        """Undoes the effects of the data loader, and of the hooks that the restart has repeated."""
+        assert self._saved
+        self._changes.restore(self._saved["changes"])
+        self._load_random_state()
 
     def _restore_losses(self, saved: dict[str, Any]) -> None:
         trainer, losses = self._trainer, saved["losses"]

@@ -17,6 +17,7 @@ from replica import PACKAGE, Replica
 PRIVATE_NAME = re.compile(r"_[A-Za-z]\w*")
 # These only look like private names of others: they are Muster's own, or the ends of variables.
 OWN_NAMES = {"_id", "_muster_hooks", "_prefers_background", "_Value"}
+OWN_NAMES |= {"_folder", "_own", "_shared"}
 OWN_NAMES |= {"_CACHE", "_CACHE_DIR", "_CACHE_HOME"}
 # These are in other environments: those of `test_settings.py`, and of the tests of curves and MPI.
 ABSENT_LIBRARIES = ("absl", "deepspeed", "hydra", "keras", "omegaconf", "tf_keras")
@@ -74,6 +75,8 @@ def owners(tmp_path_factory):
     found.update(
         enum_member=re.IGNORECASE,
         transformers_trainer=trainings.with_transformers(folder),
+        evaluating_trainer=evaluating_trainer(folder),
+        data_loader=torch.utils.data.DataLoader([0], num_workers=1),
         lightning_trainer=trainings.with_lightning(folder),
         fabric=lightning.Fabric(accelerator="cpu"),
         batch_size_finder=lightning.pytorch.callbacks.BatchSizeFinder(),
@@ -83,6 +86,16 @@ def owners(tmp_path_factory):
     trainings.join_group()
     yield {**found, **objects_of_torch()}
     torch.distributed.destroy_process_group()
+
+
+def evaluating_trainer(folder):
+    import transformers
+
+    options = {"dataloader_num_workers": 1, "dataloader_persistent_workers": True}
+    arguments = transformers.TrainingArguments(folder, use_cpu=True, report_to="none", **options)
+    trainer = transformers.Trainer(trainings.network(), arguments, eval_dataset=[{}])
+    trainer.get_eval_dataloader()
+    return trainer
 
 
 def objects_of_torch():
