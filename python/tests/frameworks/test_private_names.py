@@ -3,6 +3,7 @@
 import ast
 import importlib
 import importlib.metadata
+import platform
 import re
 import subprocess
 import sys
@@ -124,7 +125,10 @@ def holds(condition):
     requirement = Requirement(condition)
     if requirement.name in ABSENT_LIBRARIES:
         return False
-    version = importlib.metadata.version(requirement.name)
+    is_python = requirement.name == "python"
+    version = (
+        platform.python_version() if is_python else importlib.metadata.version(requirement.name)
+    )
     return requirement.specifier.contains(version, prereleases=True)
 
 
