@@ -181,6 +181,26 @@ fn a_run_does_not_continue_from_weights_that_another_run_has_overwritten() {
 }
 
 #[test]
+fn a_run_is_refused_only_for_the_overwritten_weights_that_it_would_load() {
+    let script = "[ $# = 2 ] && exit; mkdir $1; echo $1 >$1/last.pt; echo $1 >model.pt; exit 3";
+    let project = Project::new("fit.sh", script);
+    let fit = |options: &str, name: &str, argument: &str| {
+        let options = format!("{options} --no-install --restart-args={argument}");
+        muster(&project, &format!("run {options} -- sh fit.sh {name}"))
+    };
+    fit("--name first", "first", "again");
+    fit("--name second", "second", "again");
+
+    for argument in ["--from=./model.pt", "{newest:*.pt}"] {
+        let refused = fit("--resume first", "first", argument);
+        assert!(refused.code != 0 && refused.stderr.contains("cp first:model.pt"), "{refused:#?}");
+    }
+    for argument in ["again", "{newest:fir*}"] {
+        fit("--resume first", "first", argument).ok();
+    }
+}
+
+#[test]
 fn an_edit_during_a_program_that_is_not_observed_makes_its_code_uncertain() {
     let project = Project::new("fit.sh", "touch .started; until [ -e .go ]; do sleep 0.01; done");
     project.write("config.yaml", "lr: 1");
