@@ -66,7 +66,7 @@ impl Supervisor {
             match newest(Path::new(&program.directory), pattern, &scope) {
                 Ok(Some(Choice { path, skipped })) => {
                     notices.extend(skipped.map(|skipped| {
-                        format!("{skipped} was not written completely, so the program gets {path}")
+                        format!("{skipped} seems to be incomplete, so the program gets {path}")
                     }));
                     return Some(path);
                 }
@@ -104,9 +104,9 @@ struct Choice {
 fn newest(directory: &Path, pattern: &str, scope: &PatternScope) -> io::Result<Option<Choice>> {
     let all = matches(directory, pattern, scope)?;
     let Some(last) = all.first() else { return Ok(None) };
+    let places = Vec::from_iter(all.iter().map(|path| directory.join(path)));
     for (index, path) in all.iter().enumerate() {
-        let previous = all.get(index + 1).map(|previous| directory.join(previous));
-        if !interrupted::is_incomplete(&directory.join(path), previous.as_deref())? {
+        if !interrupted::is_incomplete(&places[index], &places[index + 1..])? {
             let skipped = (index > 0).then(|| last.clone());
             return Ok(Some(Choice { path: path.clone(), skipped }));
         }

@@ -1,16 +1,22 @@
 //! Recognizes a program's own checkpoint whose save was interrupted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::{MAX_DEPTH, if_accessible, names_in};
 
+/// How many earlier checkpoints must have a file that a later one lacks. A single one may have an
+/// additional file, such as the mark of the best model.
+const COMPARED_CHECKPOINTS: usize = 2;
+/// The last file that torch.distributed.checkpoint writes. Other hidden files are often temporary.
+const DISTRIBUTED_METADATA: &str = ".metadata";
 const ZIP_START: &[u8] = b"PK\x03\x04";
 const ZIP_END: &[u8] = b"PK\x05\x06";
 /// The last record of a zip archive, with the longest comment.
@@ -18,21 +24,22 @@ const MAX_ZIP_END_BYTES: u64 = 22 + 65_535;
 /// More JSON than this is not read, because it would delay the start.
 const MAX_JSON_BYTES: u64 = 16 << 20;
 
-/// Whether a file or a directory is empty, has a file that ends too early, or has only some of the
-/// files of the previous checkpoint.
-pub(super) fn is_incomplete(path: &Path, previous: Option<&Path>) -> io::Result<bool> {
+/// The modification times of files.
+type Files = BTreeMap<PathBuf, SystemTime>;
+
+/// Whether a file or a directory is empty, has a file that ends too early, or lacks the last files
+/// of the earlier checkpoints. Those are given with the newest first.
+pub(super) fn is_incomplete(path: &Path, earlier: &[PathBuf]) -> io::Result<bool> {
     let own = files(path, MAX_DEPTH)?;
-    if own.is_empty() {
+    let mut lacks_files = !earlier.is_empty();
+    for other in earlier.iter().take(COMPARED_CHECKPOINTS) {
+        lacks_files = lacks_files
+            && is_beginning_of(&relative(&own, path), &relative(&files(other, MAX_DEPTH)?, other));
+    }
+    if own.is_empty() || lacks_files {
         return Ok(true);
     }
-    if let Some(previous) = previous {
-        let earlier = files(previous, MAX_DEPTH)?;
-        let names = relative(&own, path);
-        if names.len() < earlier.len() && names.is_subset(&relative(&earlier, previous)) {
-            return Ok(true);
-        }
-    }
-    for file in &own {
+    for file in own.keys() {
         if if_accessible(is_truncated(file))? == Some(true) {
             return Ok(true);
         }
@@ -40,22 +47,34 @@ pub(super) fn is_incomplete(path: &Path, previous: Option<&Path>) -> io::Result<
     Ok(false)
 }
 
-/// Returns the files with any content at or below a path. Hidden ones are often temporary.
-fn files(path: &Path, depth: u32) -> io::Result<Vec<PathBuf>> {
-    let Some(metadata) = if_accessible(fs::metadata(path))? else { return Ok(Vec::new()) };
-    let mut found = Vec::new();
+/// Whether a checkpoint has only files of another one, and lacks one that was written last there.
+fn is_beginning_of(own: &Files, other: &Files) -> bool {
+    let last = other.values().max();
+    own.keys().all(|name| other.contains_key(name))
+        && other.iter().any(|(name, time)| Some(time) == last && !own.contains_key(name))
+}
+
+/// Returns the files with any content at or below a path.
+fn files(path: &Path, depth: u32) -> io::Result<Files> {
+    let mut found = Files::new();
+    let Some(metadata) = if_accessible(fs::metadata(path))? else { return Ok(found) };
     if metadata.is_file() && metadata.len() > 0 {
-        found.push(path.to_owned());
+        found.insert(path.to_owned(), metadata.modified()?);
     } else if metadata.is_dir() && depth > 0 {
-        for name in names_in(path)?.iter().filter(|name| !name.starts_with('.')) {
-            found.extend(files(&path.join(name), depth - 1)?);
+        for name in names_in(path)? {
+            if !name.starts_with('.') || name == DISTRIBUTED_METADATA {
+                found.extend(files(&path.join(name), depth - 1)?);
+            }
         }
     }
     Ok(found)
 }
 
-fn relative<'a>(files: &'a [PathBuf], root: &Path) -> BTreeSet<&'a Path> {
-    files.iter().filter_map(|file| file.strip_prefix(root).ok()).collect()
+fn relative(files: &Files, root: &Path) -> Files {
+    files
+        .iter()
+        .filter_map(|(file, time)| Some((file.strip_prefix(root).ok()?.to_owned(), *time)))
+        .collect()
 }
 
 /// Whether a file ends before its format allows. `torch.save`, NumPy and Keras write zip archives.
@@ -109,7 +128,39 @@ fn lacks_tensors(mut file: &File, size: u64) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    #[test]
+    fn a_directory_is_incomplete_if_it_lacks_the_last_file_of_the_earlier_ones() {
+        let folder = tempfile::tempdir().unwrap();
+        let write = |names: &&str| {
+            let directory = folder.path().join(names);
+            fs::create_dir_all(&directory).unwrap();
+            for (name, seconds) in names.split(' ').zip(1..) {
+                fs::write(directory.join(name), "data").unwrap();
+                let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+                File::open(directory.join(name)).unwrap().set_modified(time).unwrap();
+            }
+            directory
+        };
+
+        for (earlier, expected) in [
+            (["model state", "model state"], true),
+            (["model .metadata", "model .metadata"], true),
+            (["model scores", "model"], false),
+            (["best model", "best model"], false),
+            (["other state", "other state"], false),
+        ] {
+            let directories = Vec::from_iter(earlier.iter().map(write));
+            assert_eq!(
+                is_incomplete(&write(&"model"), &directories).unwrap(),
+                expected,
+                "{earlier:?}"
+            );
+        }
+    }
 
     #[test]
     fn an_archive_or_a_file_of_tensors_is_complete_only_with_its_end() {
@@ -122,7 +173,7 @@ mod tests {
             let path = folder.path().join(name);
             for length in ZIP_START.len()..=bytes.len() {
                 fs::write(&path, &bytes[..length]).unwrap();
-                assert_eq!(is_incomplete(&path, None).unwrap(), length < bytes.len(), "{name}");
+                assert_eq!(is_incomplete(&path, &[]).unwrap(), length < bytes.len(), "{name}");
             }
         }
     }
