@@ -488,8 +488,8 @@ pub(crate) fn last_finite_advice(draft: &Draft<'_>, job: JobId, step: TrainingSt
         }
     };
     format!(
-        "The checkpoint of step {step} has finite weights, and is pinned. To continue from it once \
-         the job has stopped, {command}."
+        "The checkpoint of step {step} has finite weights, and is pinned. A restored optimizer \
+         keeps its learning rate. To go back once the job has stopped, {command}."
     )
 }
 

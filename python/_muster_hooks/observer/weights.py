@@ -13,6 +13,10 @@ if TYPE_CHECKING:
 
     from .hooks import Observer
 
+# The square of a greater weight is infinite in float32, and so are the loss and the gradients'
+# norm. A training can stay in that state for many checkpoints, none of which is a way back.
+MAX_WEIGHT = 2.0**64
+
 
 def finiteness(observer: Observer) -> str | None:
     """Returns `finite` or `not_finite`, unless the weights are unknown or cannot be read."""
@@ -21,14 +25,19 @@ def finiteness(observer: Observer) -> str | None:
     parameters = {id(it): it for it in trainable(groups)}.values()
     tensors = [getattr(it, "_local_tensor", it) for it in parameters]
     tensors = [it for it in tensors if it.numel()]
-    if sampler is None or not parameters or not all(is_readable(torch, it) for it in tensors):
+    # torch cannot compare values of eight bits or fewer.
+    is_known = all(is_readable(torch, it) and it.element_size() > 1 for it in tensors)
+    if sampler is None or not parameters or not is_known:
         return None
 
-    # NaN propagates to the extremes, which need no temporary tensor of the weights' size.
+    # NaN propagates to the extremes. Unlike `aminmax`, these never copy a tensor.
     extremes: dict[Any, list[Any]] = {}
-    for tensor in tensors:
-        extremes.setdefault((tensor.device, tensor.dtype), []).extend(tensor.detach().aminmax())
+    for tensor in map(torch.Tensor.detach, tensors):
+        found = extremes.setdefault((tensor.device, tensor.dtype), [])
+        found += [tensor.amin(), tensor.amax()]
     values = [value for group in extremes.values() for value in torch.stack(group).tolist()]
 
-    has_infinity = any(map(math.isinf, values)) and not sampler.has_infinities
-    return "not_finite" if has_infinity or any(map(math.isnan, values)) else "finite"
+    # A mask may hold the least finite value, so a great negative one proves nothing.
+    overflows = any(value >= MAX_WEIGHT or math.isinf(value) for value in values)
+    has_diverged = any(map(math.isnan, values)) or (overflows and not sampler.has_infinities)
+    return "not_finite" if has_diverged else "finite"

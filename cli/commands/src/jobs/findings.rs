@@ -22,6 +22,11 @@ fn current(summary: &api::JobSummary) -> impl Iterator<Item = JobFinding> {
     all(summary).into_iter().filter(|shown| shown.phase == FindingPhase::Current)
 }
 
+/// Whether a job has a current finding of this kind.
+pub(crate) fn has(summary: &api::JobSummary, kind: FindingKind) -> bool {
+    current(summary).any(|shown| shown.finding.kind == kind)
+}
+
 /// Returns the kinds of the current findings, if there are any.
 pub(crate) fn cell(summary: &api::JobSummary) -> Option<String> {
     let mut kinds: Vec<&str> = current(summary).map(|shown| shown.finding.kind.as_str()).collect();

@@ -13,6 +13,7 @@ use muster_launch::manifest::TrainingSpec;
 use muster_launch::threads;
 use muster_model::ObjectMeta;
 use muster_model::annotations::{FOLDER, JobOptions, WORKSPACE, Workspace};
+use muster_model::finding::FindingKind;
 use muster_model::pins::LAST_FINITE;
 use muster_model::run_record::RunRecord;
 use muster_runs::configuration::{Configuration, initial_checkpoints};
@@ -30,8 +31,8 @@ use crate::cluster::workspace::manifests::{annotate, starts_jobs};
 use crate::cluster::workspace::{self, Request};
 use crate::exit::Failure;
 use crate::files::Manifest;
-use crate::jobs::reopen;
 use crate::jobs::training::{self, Checkpoint};
+use crate::jobs::{findings, reopen};
 use crate::json::decode;
 use crate::output::print_message;
 use crate::target::is_job;
@@ -224,12 +225,16 @@ pub(super) async fn advise(client: &Client, job: &api::Ref, source: Source) {
         Source::Manifests => "--resume".to_owned(),
     };
 
-    if let Some(step) = step_before_divergence(client, job).await {
-        // For a manifest, the finding has said what to do.
-        if matches!(source, Source::Program) {
+    let last_finite = last_finite_step(client, job).await;
+    let is_behind = last_finite.zip(run.latest.as_ref()).is_some_and(|(step, it)| step < it.step);
+    if is_behind || findings::has(&run.summary, FindingKind::NotFinite) {
+        // The latest checkpoint may be unusable. For a manifest, the finding has said what to do.
+        if matches!(source, Source::Program)
+            && let Some(step) = last_finite
+        {
             print_message(format!(
-                "the last checkpoint of {name} with finite weights is that of step {step}; to \
-                 continue from it, repeat the command with `muster run {option}:{LAST_FINITE}`"
+                "{name} has a checkpoint of step {step} with finite weights; to go back to it, \
+                 repeat the command with `muster run {option}:{LAST_FINITE}`"
             ));
         }
     } else if let Some(Checkpoint { step, .. }) = run.latest {
@@ -245,12 +250,11 @@ pub(super) async fn advise(client: &Client, job: &api::Ref, source: Source) {
     }
 }
 
-/// Returns the step of the last checkpoint with finite weights, if later ones have followed it.
-async fn step_before_divergence(client: &Client, job: &api::Ref) -> Option<u64> {
+/// Returns the step of the checkpoint that has the pin [`LAST_FINITE`].
+async fn last_finite_step(client: &Client, job: &api::Ref) -> Option<u64> {
     let status = training::status(client, job).await.ok()??;
-    let pinned =
-        status.checkpoints.iter().find(|it| it.pins.iter().any(|pin| pin == LAST_FINITE))?;
-    (status.latest.as_ref() != Some(&pinned.name)).then_some(pinned.step)
+    let is_pinned = |it: &&Checkpoint| it.pins.iter().any(|pin| pin == LAST_FINITE);
+    Some(status.checkpoints.iter().find(is_pinned)?.step)
 }
 
 /// Warns if a resumed job has succeeded without asking for its checkpoint.
