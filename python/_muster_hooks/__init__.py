@@ -13,8 +13,10 @@ from _thread import allocate_lock, get_ident, start_new_thread
 __all__ = [
     "FOLDER",
     "allocate_lock",
+    "at_program_start",
     "forget_modules",
     "get_ident",
+    "hold_work",
     "load",
     "load_start",
     "report_failure",
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
 FOLDER = os.path.dirname(os.path.dirname(__file__))
 
 _PACKAGE = sys.modules[__name__]
+_held_work: "list[Callable[[], None]] | None" = None
 
 
 def load(name: str) -> "Any":
@@ -81,6 +84,28 @@ def forget_modules(earlier_modules: "set[str]") -> None:
     for folder in list(sys.path_importer_cache):
         if folder.startswith(_PACKAGE.__path__[0]):
             del sys.path_importer_cache[folder]
+
+
+def at_program_start(work: "Callable[[], None]") -> None:
+    """Runs `work` now, or when a standby is used, whose variables are known only then."""
+    if _held_work is None:
+        work()
+    else:
+        _held_work.append(work)
+
+
+def hold_work() -> "Callable[[], None]":
+    """Delays the work of `at_program_start` until the returned function is called."""
+    global _held_work
+    held = _held_work = []
+
+    def release() -> None:
+        global _held_work
+        _held_work = None
+        for work in held:
+            work()
+
+    return release
 
 
 def report_failure(part: str, error: Exception) -> None:

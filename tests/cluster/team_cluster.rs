@@ -8,6 +8,7 @@ mod applied_folders;
 mod artifacts;
 mod auto_resume;
 mod auto_resume_settings;
+mod background_saves;
 mod browser;
 mod claim_merges;
 mod clocks;

@@ -21,6 +21,7 @@ from muster._gradient_order import GradientOrder
 from muster._lightning_loops import MODEL_FILE
 from muster._patches import replaced
 
+from .. import at_program_start
 from . import fingerprint, joining, supplement, support
 from .changes import ModelChanges
 from .joining import Training, portable
@@ -51,6 +52,7 @@ def attach(module: Any) -> None:
             return original(trainer, *arguments, **options)
 
     module.Trainer._run = run
+    at_program_start(joining.verify_early)
 
 
 def _model_checkpoints(trainer: Any, package: Any) -> list[Any]:
@@ -334,8 +336,13 @@ class _AutoResume:
             self._training.save_rank_state(new, asdict(progress))
             self._save_supplement(new)
             self._order.save(new)
-            path = new.shared(MODEL_FILE)
-            self._training.write_together(lambda: self._write(path))
+            # The other ranks must not take a file that is still being written into their shards.
+            if not is_last and self._has_plain_writer():
+                path = new.path(MODEL_FILE) if trainer.is_global_zero else new._folder / MODEL_FILE
+                self._training.write_together(lambda: self._write_in_background(path))
+            else:
+                path = new.shared(MODEL_FILE)
+                self._training.write_together(lambda: self._write(path))
             if (best := self._best()) and best.best_step == self._step:
                 self._training.pin_best(new, path, Path(best.callback.best_model_path).name)
         for own in self._own:
@@ -350,12 +357,33 @@ class _AutoResume:
         )
         supplement.save(new, self._trainer.global_rank, state)
 
+    def _has_plain_writer(self) -> bool:
+        """Whether rank 0 would pass the whole state to `torch.save`. Otherwise, it says so once."""
+        strategy, package = self._trainer.strategy, self._package
+        is_plain = (
+            type(strategy).save_checkpoint is package.strategies.Strategy.save_checkpoint
+            and type(self._checkpoint_io()) is package.plugins.TorchCheckpointIO
+        )
+        if not is_plain:
+            self._training.writer.explain_pause("its strategy or plugin saves in its own way")
+        return is_plain
+
+    def _checkpoint_io(self) -> Any:
+        writer = self._trainer.strategy.checkpoint_io
+        is_wrapper = isinstance(writer, self._package.plugins.AsyncCheckpointIO)
+        return writer.checkpoint_io if is_wrapper else writer
+
+    def _dump(self) -> Any:
+        """Every rank has to call this."""
+        return self._trainer._checkpoint_connector.dump_checkpoint(weights_only=False)
+
+    def _write_in_background(self, path: Path) -> None:
+        checkpoint = self._dump()
+        if self._trainer.is_global_zero:
+            self._training.writer.save(checkpoint, path)
+
     def _write(self, path: Path) -> None:
         """Like `save_checkpoint`, without the barrier, which a rank that fails would miss."""
         strategy = self._trainer.strategy
-        checkpoint = self._trainer._checkpoint_connector.dump_checkpoint(weights_only=False)
-        writer = strategy.checkpoint_io
-        if isinstance(writer, self._package.plugins.AsyncCheckpointIO):
-            writer = writer.checkpoint_io
-        with replaced(strategy, _checkpoint_io=writer):
-            strategy.save_checkpoint(checkpoint, path)
+        with replaced(strategy, _checkpoint_io=self._checkpoint_io()):
+            strategy.save_checkpoint(self._dump(), path)

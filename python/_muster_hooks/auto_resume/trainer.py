@@ -23,7 +23,8 @@ from muster._identity import local_path
 from muster._patches import replaced
 from muster._trainer_files import FOLDER, distribute_best, folder_of_step, resume_path
 
-from . import fingerprint, joining, supplement, support, trainer_snapshot
+from .. import at_program_start
+from . import fingerprint, joining, supplement, support, trainer_background
 from .changes import ModelChanges
 from .joining import Training, portable
 from .record import Facts
@@ -62,6 +63,7 @@ def attach(module: Any) -> None:
             return original(*call.args, **call.kwargs)
 
     module.Trainer.train = train
+    at_program_start(joining.verify_early)
 
 
 def _join(trainer: Any, stack: ExitStack) -> Training | None:
@@ -164,7 +166,7 @@ class AutoResume(TrainerCallback):
                 f"{type(self._trainer).__name__} has not loaded the checkpoint of step "
                 f"{resume.step}; run it without --auto-resume"
             )
-        self._can_take_snapshot = trainer_snapshot.is_possible(self._trainer)
+        self._obstacle = trainer_background.obstacle(self._trainer)
         self._order = GradientOrder(self._trainer.model_wrapped, resume)
         if resume:
             self._restore(self._training.load_rank_state(), control)
@@ -222,15 +224,24 @@ class AutoResume(TrainerCallback):
         with self._training.save(step, is_last=is_last, is_finished=is_finished) as new:
             self._order.save(new)
             # The last and the best checkpoint are whole models, which a user may want to load.
-            if self._can_take_snapshot and not (is_last or is_best):
-                trainer_snapshot.save(self._trainer, new, name)
+            is_periodic = not (is_last or is_best)
+            if is_periodic and not self._obstacle:
+                self._save_in_background(new)
             else:
+                if is_periodic and self._obstacle:
+                    self._training.writer.explain_pause(self._obstacle)
                 folder = new.shared(FOLDER)
                 self._training.write_together(lambda: self._let_trainer_save(folder))
                 if is_best:
                     self._training.pin_best(new, folder.parent / name, f"checkpoint-{step}")
             self._training.save_rank_state(new, self._rank_state(is_last, is_finished))
             self._save_supplement(new)
+
+    def _save_in_background(self, new: NewCheckpoint) -> None:
+        is_first = self._trainer.args.process_index == 0
+        folder = new.path(FOLDER) if is_first else new._folder / FOLDER
+        with trainer_background.writing_with(self._training.writer, self._trainer):
+            self._training.write_together(lambda: self._let_trainer_save(folder))
 
     def _save_supplement(self, new: NewCheckpoint) -> None:
         self._side_models.save(self._training, new)
@@ -248,7 +259,7 @@ class AutoResume(TrainerCallback):
 
     def _let_trainer_save(self, folder: Path) -> None:
         trainer, state = self._trainer, self._trainer.state
-        folder.mkdir(exist_ok=True)
+        folder.mkdir(parents=True, exist_ok=True)
         # Saving changes this part of the state, which the script's own checkpoints also hold.
         kept = {
             "best_model_checkpoint": state.best_model_checkpoint,
@@ -306,7 +317,7 @@ class AutoResume(TrainerCallback):
         assert self.resume_path
         self._load_random_state = functools.partial(trainer._load_rng_state, self.resume_path)
         if not any(Path(self.resume_path).glob("rng_state*")):
-            # The checkpoint is a snapshot.
+            # The checkpoint was written in the background.
             self._load_random_state = functools.partial(restore_random_state, saved["random_state"])
         # The Trainer's moment for this suits only the position that it finds itself.
         load = (lambda: None) if self._position.is_replayed else self._load_random_state

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 
-from .. import forget_modules
+from .. import forget_modules, hold_work
 from . import client, interpreter, observer
 from .connections import FOLDER
 
@@ -39,7 +39,9 @@ def start(earlier_modules: set[str], finish_startup: Callable[[], None]) -> None
     try:
         standby = interpreter.Standby(plan_file)
         forget_modules(earlier_modules)
+        release_work = hold_work()
         standby.run(finish_startup)
+        release_work()
     except BaseException:
         # Python would go on to run the program.
         os._exit(1)
