@@ -1,21 +1,22 @@
 //! Measures the cost of a step and of a barrier; the time from `kill -9` of a rank to the next step
-//! of all ranks, compared with `torchrun --max-restarts`; and the goodput of a Trainer script that
-//! loses a rank every minute. The trainings have default settings and the full environment, and
+//! of all ranks; and the goodput of a Trainer script that loses a rank every minute. The peer is
+//! `torchrun --max-restarts`. The trainings have default settings and the full environment, and
 //! the Trainer script has `--auto-resume`.
 //!
-//! Arguments select parts: `barriers`, `restarts`, `goodput`, and `steps` for the speed of an
-//! undisturbed training. Without any, all parts run. `trainer` runs only that script's restarts.
+//! Arguments select parts: `barriers`, `restarts`, `goodput`, `large` for the goodput, recovery and
+//! pauses with GPT-2's state, and `steps` for the speed of an undisturbed training. Without any,
+//! all parts run. `trainer` runs only that script's restarts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use muster_benches::{
     Cluster, Samples, compare, describe_machine, is_measurement, is_selected, rounds, timed,
 };
 use muster_tests::{Job, TeamCluster, until_within};
-use serde_json::Value;
+use tempfile::TempDir;
 
 const BENCHES: &str = env!("CARGO_MANIFEST_DIR");
 const TRAINER: &str = "recovery_trainer.py";
@@ -23,6 +24,7 @@ const RANK_COUNT: usize = 2;
 /// Long enough for a standby to be prepared.
 const RESTART_INTERVAL: Duration = Duration::from_secs(25);
 const GOODPUT_INTERVAL: Duration = Duration::from_secs(60);
+const PAUSE_PER_USUAL_GAP: f64 = 10.0;
 /// The first start may have to build the environment.
 const START_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -49,53 +51,70 @@ struct Stepped {
 }
 
 /// Waits until all ranks have made their first step after `restarts` restarts.
-fn stepped(folder: &Path, restarts: usize) -> Stepped {
+fn stepped(folder: &Path, ranks: usize, restarts: usize) -> Stepped {
     until_within(START_TIMEOUT, "all ranks step", || {
         let text = fs::read_to_string(folder.join("stepped")).ok()?;
-        let (pid, torch) = text.lines().nth((restarts + 1) * RANK_COUNT - 1)?.split_once(' ')?;
+        let (pid, torch) = text.lines().nth((restarts + 1) * ranks - 1)?.split_once(' ')?;
         Some(Stepped { pid: pid.into(), torch: torch.into() })
     })
 }
 
-/// Repeatedly kills a rank that is training. Returns the time of each recovery.
-fn kills(folder: &Path, times: usize, every: Duration) -> Samples {
-    let mut samples = Samples::default();
-    let mut victim = stepped(folder, 0);
+#[derive(Default)]
+struct Kills {
+    /// When each happened, in seconds since the epoch.
+    times: Vec<f64>,
+    recoveries: Samples,
+}
+
+/// Repeatedly kills a rank that is training.
+fn kills(folder: &Path, ranks: usize, count: usize, every: Duration) -> Kills {
+    let mut kills = Kills::default();
+    let mut victim = stepped(folder, ranks, 0);
     let mut killed = Instant::now();
-    for restarts in 1..=times {
+    for restarts in 1..=count {
         until_within(2 * GOODPUT_INTERVAL, "the next fault is due", || {
             (killed.elapsed() >= every).then_some(())
         });
         killed = Instant::now();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is set");
+        kills.times.push(now.as_secs_f64());
         timed(Command::new("kill").args(["-9", &victim.pid]));
-        victim = stepped(folder, restarts);
-        samples.add(killed.elapsed());
+        victim = stepped(folder, ranks, restarts);
+        kills.recoveries.add(killed.elapsed());
     }
-    samples
+    kills
+}
+
+fn trainer_script() -> String {
+    format!("{BENCHES}/scripts/{TRAINER}")
+}
+
+fn torchrun_command(bin: &Path, ranks: usize, script: &str, folder: &Path) -> Command {
+    let mut command = Command::new(bin.join("torchrun"));
+    command
+        .args(["--standalone", "--max-restarts=100", &format!("--nproc-per-node={ranks}"), script])
+        // Otherwise new ranks find the addresses of the old ones in its store.
+        .env("TORCH_DISABLE_SHARE_RDZV_TCP_STORE", "1")
+        .env("PYTHONPATH", format!("{BENCHES}/../python"))
+        .current_dir(folder);
+    command
+}
+
+/// Runs a launcher until `measure` returns.
+fn while_running<T>(mut launcher: Command, measure: impl FnOnce() -> T) -> T {
+    launcher.stdout(Stdio::null()).stderr(Stdio::null());
+    let mut launcher = launcher.spawn().expect("the environment has it");
+    let result = measure();
+    timed(Command::new("kill").arg(launcher.id().to_string()));
+    launcher.wait().expect("it is our child");
+    result
 }
 
 fn torchrun(bin: &Path, script: &str, workers: u32) -> Samples {
     let folder = tempfile::tempdir().expect("room");
-    let mut launcher = Command::new(bin.join("torchrun"))
-        .args([
-            "--standalone",
-            "--max-restarts=100",
-            &format!("--nproc-per-node={RANK_COUNT}"),
-            script,
-        ])
-        // Otherwise new ranks find the addresses of the old ones in its store.
-        .env("TORCH_DISABLE_SHARE_RDZV_TCP_STORE", "1")
-        .env("LOADER_WORKERS", workers.to_string())
-        .env("PYTHONPATH", format!("{BENCHES}/../python"))
-        .current_dir(&folder)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("the environment has it");
-    let samples = kills(folder.path(), 5, Duration::ZERO);
-    timed(Command::new("kill").arg(launcher.id().to_string()));
-    launcher.wait().expect("it is our child");
-    samples
+    let mut command = torchrun_command(bin, RANK_COUNT, script, folder.path());
+    command.env("LOADER_WORKERS", workers.to_string());
+    while_running(command, || kills(folder.path(), RANK_COUNT, 5, Duration::ZERO).recoveries)
 }
 
 /// Starts a job in a folder of its own, and returns that folder. `launcher` precedes the script.
@@ -126,10 +145,10 @@ fn restarts(cluster: &Cluster) {
             let job = format!("{name}-{how}");
             let options = format!("{limit}--env LOADER_WORKERS={workers} {launcher}");
             let folder = submit(cluster, &job, &options, &script);
-            let ours = kills(&folder, 3, RESTART_INTERVAL);
+            let ours = kills(&folder, RANK_COUNT, 3, RESTART_INTERVAL).recoveries;
             timed(&mut cluster.muster(&["delete", &job]));
 
-            let bin = programs_beside(&stepped(&folder, 0).torch);
+            let bin = programs_beside(&stepped(&folder, RANK_COUNT, 0).torch);
             let theirs = theirs.get_or_insert_with(|| torchrun(&bin, &script, workers));
             compare(&format!("kill -9 to the next step, {job}"), &ours, "torchrun", theirs);
         }
@@ -141,62 +160,128 @@ fn programs_beside(torch: &Path) -> PathBuf {
     torch.ancestors().nth(5).expect("an environment").join("bin")
 }
 
-/// The steps take long enough to include the preparation of a standby.
-fn steps(cluster: &Cluster) {
-    let script = format!("{BENCHES}/scripts/{TRAINER}");
-    let count = rounds(400).to_string();
-    let result = |folder: &Path| {
-        let text = fs::read_to_string(folder.join("result")).expect("rank 0 has written it");
-        let (seconds, torch) = text.split_once(' ').expect("two fields");
-        (Duration::from_secs_f64(seconds.parse().expect("a number")), PathBuf::from(torch))
-    };
+/// Returns the numbers that the Trainer script has noted under a name.
+fn measured(folder: &Path, name: &str) -> Vec<f64> {
+    let text = fs::read_to_string(folder.join("measured")).expect("rank 0 has written it");
+    let values = text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    values.map(|value| value.parse().expect("a number")).collect()
+}
 
-    let mut ours = Samples::default();
-    let mut theirs = Samples::default();
+fn samples(seconds: impl IntoIterator<Item = f64>) -> Samples {
+    let mut samples = Samples::default();
+    seconds.into_iter().for_each(|seconds| samples.add(Duration::from_secs_f64(seconds)));
+    samples
+}
+
+/// Returns the gaps between steps in which the script has saved. The others are far shorter.
+fn pauses(folder: &Path) -> Samples {
+    let gaps = measured(folder, "gap");
+    let usual = samples(gaps.clone()).median();
+    samples(gaps.into_iter().filter(|gap| *gap > PAUSE_PER_USUAL_GAP * usual))
+}
+
+/// Runs the Trainer script to its end under torchrun, in a new folder.
+fn run_undisturbed(bin: &Path, ranks: usize, variables: &[(&str, &str)]) -> TempDir {
+    let folder = tempfile::tempdir().expect("room");
+    let mut command = torchrun_command(bin, ranks, &trainer_script(), folder.path());
+    timed(command.envs(variables.iter().copied()));
+    folder
+}
+
+/// The steps take long enough to include the preparation of a standby, which is paid once.
+fn steps(cluster: &Cluster) {
+    let count = rounds(400).max(2).to_string();
+    let mut medians = [Samples::default(), Samples::default()];
+    let mut totals = medians.clone();
     for round in 0..rounds(3) {
         let name = format!("steps-{round}");
         let options = format!("--env STEPS={count} --nproc-per-node {RANK_COUNT} -- python");
-        let folder = submit(cluster, &name, &options, &script);
+        let folder = submit(cluster, &name, &options, &trainer_script());
         let timeout = START_TIMEOUT.as_secs().to_string();
         timed(&mut cluster.muster(&["wait", &name, "--timeout", &timeout]));
-        let (took, torch) = result(&folder);
-        ours.add(took);
+        let bin = programs_beside(&stepped(&folder, RANK_COUNT, 0).torch);
+        let bare = run_undisturbed(&bin, RANK_COUNT, &[("STEPS", &count)]);
 
-        let mut bare = Command::new(programs_beside(&torch).join("torchrun"));
-        bare.args(["--standalone", &format!("--nproc-per-node={RANK_COUNT}"), &script]);
-        timed(bare.env("STEPS", &count).current_dir(&folder));
-        theirs.add(result(&folder).0);
+        for (index, folder) in [folder.as_path(), bare.path()].into_iter().enumerate() {
+            let steps = samples(measured(folder, "step"));
+            medians[index].add_scaled(Duration::from_secs_f64(steps.median()), 1000);
+            totals[index].add(Duration::from_secs_f64(steps.total()));
+        }
     }
-    compare(&format!("{count} undisturbed steps"), &ours, "torchrun", &theirs);
+    compare("1,000 times the median step", &medians[0], "torchrun", &medians[1]);
+    compare(&format!("{count} undisturbed steps"), &totals[0], "torchrun", &totals[1]);
 }
 
-/// Returns how many seconds a job has been productive, and how many it has held its nodes.
-fn job_times(cluster: &Cluster, name: &str) -> [f64; 2] {
-    let (_, listing) = timed(&mut cluster.muster(&["checkpoints", "ls", name, "-o", "json"]));
-    let listing: Value = serde_json::from_slice(&listing.stdout).expect("JSON");
-    ["productiveSeconds", "heldSeconds"].map(|key| listing[key].as_f64().expect("seconds"))
+/// A run of the Trainer script that has lost a rank every minute.
+struct Disturbed {
+    /// The share of the time since the first step that the lasting steps take without a launcher.
+    goodput: f64,
+    recoveries: Samples,
+    /// The recoveries until the next step begins, without the script's set-up and loading.
+    launches: Samples,
 }
 
-fn goodput(cluster: &Cluster) {
-    let name = "goodput";
-    let every = if is_measurement() { GOODPUT_INTERVAL } else { Duration::ZERO };
-    let script = format!("{BENCHES}/scripts/{TRAINER}");
-    let folder =
-        submit(cluster, name, &format!("--nproc-per-node {RANK_COUNT} -- python"), &script);
-    stepped(&folder, 0);
-    let [_, start] = job_times(cluster, name);
-    let recoveries = kills(&folder, rounds(10), every);
-    let [productive, held] = job_times(cluster, name);
-    timed(&mut cluster.muster(&["delete", name]));
-    let recovering = recoveries.total();
+impl Disturbed {
+    fn measure(folder: &Path, ranks: usize, step_seconds: f64) -> Self {
+        let every = if is_measurement() { GOODPUT_INTERVAL } else { Duration::ZERO };
+        stepped(folder, ranks, 0);
+        let started = Instant::now();
+        let Kills { times, recoveries } = kills(folder, ranks, rounds(10), every);
+        let elapsed = started.elapsed().as_secs_f64();
+
+        let first_steps = measured(folder, "first");
+        let lasting = first_steps.last().expect("it has stepped") - 1.0;
+        let launched = measured(folder, "launched").into_iter().skip(1);
+        let launches = samples(launched.zip(times).map(|(at, killed)| (at - killed).max(0.0)));
+        Self { goodput: lasting * step_seconds / elapsed, recoveries, launches }
+    }
+}
+
+/// `variables` choose the model. The peer saves with the Trainer, at Young's optimal interval.
+fn goodput(cluster: &Cluster, name: &str, ranks: usize, variables: &[(&str, &str)]) {
+    let options: Vec<_> = variables.iter().map(|(key, it)| format!("--env {key}={it} ")).collect();
+    let options = format!("{}--nproc-per-node {ranks} -- python", options.concat());
+    let first = submit(cluster, &format!("{name}-first"), &options, &trainer_script());
+    let bin = programs_beside(&stepped(&first, ranks, 0).torch);
+    timed(&mut cluster.muster(&["delete", "--force", &format!("{name}-first")]));
+
+    let settings = [("STEPS", "31"), ("SAVE_STEPS", "6")];
+    let dcp = (ranks == 1).then_some(("DCP", "1"));
+    let bare = run_undisturbed(&bin, ranks, &[variables, &settings, dcp.as_slice()].concat());
+    let step_seconds = samples(measured(bare.path(), "step")).median();
+    let own_saves = samples(measured(bare.path(), "gap").into_iter().skip(5).step_by(6));
+
+    let folder = submit(cluster, name, &options, &trainer_script());
+    let ours = Disturbed::measure(&folder, ranks, step_seconds);
+    let our_saves = pauses(&folder);
+    timed(&mut cluster.muster(&["delete", "--force", name]));
+
+    let optimum = (2.0 * own_saves.median() * GOODPUT_INTERVAL.as_secs_f64()).sqrt();
+    let save_steps = format!("{:.0}", (optimum / step_seconds).ceil());
+    let folder = tempfile::tempdir().expect("room");
+    let mut command = torchrun_command(&bin, ranks, &trainer_script(), folder.path());
+    command.envs(variables.iter().copied()).env("SAVE_STEPS", &save_steps);
+    let theirs = while_running(command, || Disturbed::measure(folder.path(), ranks, step_seconds));
+
     println!(
-        "| goodput | {:.1} % ({productive} s of {held} s) | {:.1} % after the first start | \
-         first start {start:.1} s, recoveries {recovering:.1} s, checkpoints and repeated \
-         steps {:.1} s |",
-        100.0 * productive / held,
-        100.0 * productive / (held - start),
-        held - productive - start - recovering,
+        "| goodput, {name} | {:.1} % | torchrun, saving every {save_steps} steps: {:.1} % | {:.2} |",
+        100.0 * ours.goodput,
+        100.0 * theirs.goodput,
+        ours.goodput / theirs.goodput,
     );
+    let what = format!("kill -9 to the next step, {name}");
+    compare(&what, &ours.recoveries, "torchrun", &theirs.recoveries);
+    compare(
+        &format!("{what}, without set-up and loading"),
+        &ours.launches,
+        "torchrun",
+        &theirs.launches,
+    );
+    if dcp.is_some() && !our_saves.is_empty() {
+        let what = format!("pause for a save, {name}");
+        compare(&what, &our_saves, "the Trainer's save", &own_saves);
+        compare(&what, &our_saves, "dcp.async_save", &samples(measured(bare.path(), "dcp")));
+    }
 }
 
 fn main() {
@@ -209,7 +294,10 @@ fn main() {
         steps(&cluster);
     }
     if is_selected("goodput") {
-        goodput(&cluster);
+        goodput(&cluster, "tiny", RANK_COUNT, &[]);
+    }
+    if is_selected("large") && is_measurement() {
+        goodput(&cluster, "gpt2", 1, &[("GPT2", "1")]);
     }
     if is_measurement() {
         restarts(&cluster);
