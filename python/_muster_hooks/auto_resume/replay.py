@@ -14,6 +14,7 @@ from typing import Any, TypedDict
 
 from torch.utils.data import DataLoader, Dataset, Sampler
 
+from . import support
 from .changes import Numbers, SavedNumbers
 from .generators import Generators, States, reachable
 from .workers import Workers, has_running_workers, start_workers, torch_loader
@@ -22,6 +23,8 @@ from .workers import Workers, has_running_workers, start_workers, torch_loader
 _MAX_JUMPS = 64
 # Accelerate and Lightning each fetch one batch ahead.
 _BATCHES_AHEAD = 2
+# A job that is preempted often has to make progress, even if its augmentations then differ.
+_MAX_REPLAY_SECONDS = 600
 _LOADER_PARTS = ("generator", "sampler", "batch_sampler", "dataset", "collate_fn")
 
 
@@ -43,6 +46,8 @@ class SavedPass(TypedDict):
     recent: list[tuple[int, States]]
     reuses_workers: bool
     have_workers_drawn: bool
+    worker_seconds: float
+    """How long workers that draw would take to load the batches again."""
     worker_states: list[States]
 
 
@@ -147,7 +152,7 @@ class RecordedLoader:
 
     def skippable(self, saved: SavedPass) -> int:
         """Returns how many batches need not be loaded again, if the data set has an index."""
-        return 0 if saved["have_workers_drawn"] else max(saved["batches"] - self._depth - 1, 0)
+        return 0 if _replays_workers(saved) else max(saved["batches"] - self._depth - 1, 0)
 
     def replay(self, kept: int = 0, skipped: int = 0) -> list[Any]:
         """Repeats the saved calls, and returns the last batches.
@@ -181,7 +186,7 @@ class RecordedLoader:
 
     def leaves_state_in_workers(self, saved: SavedPass) -> bool:
         """Whether only a replay of a finished pass prepares the workers for the next one."""
-        return saved["have_workers_drawn"] and getattr(self.loader, "persistent_workers", False)
+        return getattr(self.loader, "persistent_workers", False) and _replays_workers(saved)
 
     def save(self) -> SavedPass | None:
         if not self._start:
@@ -199,6 +204,7 @@ class RecordedLoader:
             recent=list(self._recent),
             reuses_workers=self._reuses_workers,
             have_workers_drawn=workers is not None,
+            worker_seconds=workers.seconds_per_batch() * self.batches if workers else 0.0,
             worker_states=workers.states() if workers and self._reuses_workers else [],
         )
 
@@ -215,6 +221,17 @@ class RecordedLoader:
     def _without_unused(self, moment: Moment) -> Moment:
         states = {name: it for name, it in moment["states"].items() if name in self._used}
         return Moment(states=states, numbers=moment["numbers"])
+
+
+def _replays_workers(saved: SavedPass) -> bool:
+    """Whether to load the batches again for the workers' random states. It may warn instead."""
+    if saved["worker_seconds"] > _MAX_REPLAY_SECONDS:
+        support.notify(
+            "the loader's workers continue with other random numbers, because loading the "
+            f"epoch's batches again would take {saved['worker_seconds'] / 60:.0f} minutes"
+        )
+        return False
+    return saved["have_workers_drawn"]
 
 
 def _roots(loader: Any) -> dict[str, Any]:

@@ -33,6 +33,8 @@ class _Slot(ctypes.Structure):
     _fields_ = (
         ("status", ctypes.c_uint8),
         ("has_drawn", ctypes.c_bool),
+        ("batches", ctypes.c_uint64),
+        ("seconds", ctypes.c_double),
         ("states", ctypes.c_uint8 * _MAX_STATE_BYTES),
     )
 
@@ -96,6 +98,12 @@ class Workers:
 
     def have_drawn(self) -> bool:
         return any(slot.has_drawn for slot in self._slots())
+
+    def seconds_per_batch(self) -> float:
+        """Returns the mean time between batches if all workers are busy."""
+        slots = self._slots()
+        batches = sum(slot.batches for slot in slots)
+        return sum(slot.seconds for slot in slots) / len(slots) / batches if batches else 0.0
 
     def states(self) -> list[States]:
         """Returns the states with which persistent workers began the current pass."""
@@ -173,7 +181,10 @@ class _WatchedFetcher:
         self._generators: Generators | None = None
 
     def fetch(self, indices: Any) -> Any:
+        started = time.monotonic()
         batch = self._fetcher.fetch(indices)
+        self._slot.seconds += time.monotonic() - started
+        self._slot.batches += 1
         if not self._slot.has_drawn:
             # A collator may create its generator for the first batch.
             self._generators = self._generators or Generators(self._roots)
