@@ -5,7 +5,8 @@ SAVE:STOP for each generation of the job that is interrupted. In it, every train
 step SAVE and is abandoned after the step STOP, and then the process fails. So all settings
 share the imports of each start. The last generation prints a digest of each model.
 
-The settings whose names begin with `hidden` keep state that Muster does not restore.
+The settings whose names begin with `hidden` keep state that Muster does not restore. The
+variable RATE_FACTOR multiplies the learning rates.
 """
 
 import gc
@@ -29,6 +30,8 @@ PLAN = [tuple(map(int, pair.split(":"))) for pair in os.environ.get("PLAN", "").
 GENERATION = int(os.environ.get("MUSTER_GENERATION", "1"))
 SAVE, STOP = PLAN[GENERATION - 1] if len(PLAN) >= GENERATION else (None, None)
 EPOCHS, STEPS_PER_EPOCH, BATCH = 3, 12, 2
+RATE_FACTOR = float(os.environ.get("RATE_FACTOR", "1"))
+REPORTED_STEP = 30
 ROWS = STEPS_PER_EPOCH * BATCH * SIZE
 
 
@@ -48,7 +51,13 @@ class Waits:
             Waits.steps.add(Waits.step)
 
 
-def finish_step(step):
+def learning_rate(name, usual):
+    return usual * RATE_FACTOR * (GENERATION if name == "varying-rate" else 1)
+
+
+def finish_step(step, optimizer):
+    if step == REPORTED_STEP:
+        say(f"final rate {optimizer.param_groups[0]['lr']:.6g}")
     Waits.step = step
     # Muster notes a step once its values have arrived, and the next step looks for them.
     if HAS_GPUS and step == STOP:
@@ -149,6 +158,7 @@ def trainer_settings():
         "streamed-table": {"data": streamed_table()},
         "frozen": {},
         "reference": {},
+        "varying-rate": {},
         "hidden-weight": {},
     }
 
@@ -172,7 +182,7 @@ def train_transformers(name, settings):
                 for target, source in zip(trainer.reference.parameters(), model.parameters()):
                     target.data.lerp_(source.data, 0.5)
             control.should_save = state.global_step == SAVE
-            finish_step(state.global_step)
+            finish_step(state.global_step, trainer.optimizer)
 
     class Trainer(transformers.Trainer):
         def _get_train_sampler(self, *arguments):
@@ -197,7 +207,7 @@ def train_transformers(name, settings):
         f"transformers-{name}",
         max_steps=EPOCHS * STEPS_PER_EPOCH,
         per_device_train_batch_size=BATCH,
-        learning_rate=0.02,
+        learning_rate=learning_rate(name, 0.02),
         save_strategy="no",
         ddp_find_unused_parameters=name == "frozen",
         use_cpu=not HAS_GPUS,
@@ -207,7 +217,9 @@ def train_transformers(name, settings):
         **settings,
     )
     trainer = Trainer(Model(), arguments, None, data, Rows(4), callbacks=[Events()])
-    trainer.reference = Model().to(arguments.device)
+    # A model that only some ranks have must not make them wait for the others.
+    if name == "reference" or RANK == 0:
+        trainer.reference = Model().to(arguments.device)
     trainer.remove_callback(transformers.PrinterCallback)
     trainer.train()
     return trainer.model
@@ -245,6 +257,7 @@ def lightning_settings():
             "callbacks": [callbacks.GradientAccumulationScheduler({0: 2})],
         },
         "two-optimizers": {"data": shuffled()},
+        "varying-rate": {"data": shuffled()},
         "hidden-shift": {"data": shuffled()},
     }
 
@@ -282,7 +295,7 @@ def train_lightning(name, settings):
                 optimizer.step()
 
         def on_train_batch_end(self, *_):
-            finish_step(self.global_step // optimizers)
+            finish_step(self.global_step // optimizers, self.trainer.optimizers[0])
 
         def validation_step(self, batch):
             self(**batch)
@@ -290,7 +303,8 @@ def train_lightning(name, settings):
         def configure_optimizers(self):
             if optimizers == 2:
                 return [torch.optim.Adam(it.parameters(), 0.01) for it in self.children()]
-            optimizer = torch.optim.Adam((self.head if name == "finetuning" else self).parameters())
+            trained = self.head if name == "finetuning" else self
+            optimizer = torch.optim.Adam(trained.parameters(), learning_rate(name, 0.001))
             return [optimizer], [torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.9)]
 
     class ModelCheckpoint(lightning.pytorch.callbacks.ModelCheckpoint):

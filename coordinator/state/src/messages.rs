@@ -487,9 +487,14 @@ pub(crate) fn last_finite_advice(draft: &Draft<'_>, job: JobId, step: TrainingSt
             format!("repeat the command with `muster run --resume {name}:{LAST_FINITE}`")
         }
     };
+    let rate = if draft.base.auto_resumes(draft.expect_job(job)) {
+        ""
+    } else {
+        "A restored optimizer keeps its learning rate. "
+    };
     format!(
-        "The checkpoint of step {step} has finite weights, and is pinned. A restored optimizer \
-         keeps its learning rate. To go back once the job has stopped, {command}."
+        "The checkpoint of step {step} has finite weights, and is pinned. {rate}To go back once \
+         the job has stopped, {command}."
     )
 }
 

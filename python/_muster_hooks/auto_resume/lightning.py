@@ -27,6 +27,7 @@ from .changes import ModelChanges
 from .joining import Training, portable
 from .lightning_files import OwnCheckpoints, written_after
 from .lightning_position import LightningPosition
+from .rates import LearningRates, groups_of
 from .record import Facts
 from .signals import HandledSignals
 from .step_check import StepCheck
@@ -73,6 +74,7 @@ def _may_attach(trainer: Any, package: Any) -> bool:
 
     kinds = (package.callbacks.LearningRateFinder, package.callbacks.BatchSizeFinder)
     finders = [callback for callback in trainer.callbacks if isinstance(callback, kinds)]
+    LearningRates.has_searched |= any(isinstance(finder, kinds[0]) for finder in finders)
     # A `Tuner` calls `fit` only for its search, and then undoes the steps.
     if finders and not any(finder._early_exit for finder in finders):
         support.refuse(f"{type(finders[0]).__name__} is not supported; use a Tuner instead")
@@ -94,6 +96,14 @@ class _Fit:
         connector = trainer._checkpoint_connector
         self._load = connector._restore_modules_and_callbacks
         stack.enter_context(replaced(connector, _restore_modules_and_callbacks=self._join_and_load))
+        self._rates = LearningRates()
+        set_up = functools.partial(self._set_up_strategy, trainer.strategy.setup)
+        stack.enter_context(replaced(trainer.strategy, setup=set_up))
+
+    def _set_up_strategy(self, set_up: Any, *arguments: Any, **options: Any) -> None:
+        """Creates the optimizers. Some strategies do that before the training joins the job."""
+        set_up(*arguments, **options)
+        self._rates.note_configured(groups_of(self._trainer.optimizers))
 
     def _join_and_load(self, *arguments: Any, **options: Any) -> None:
         trainer = self._trainer
@@ -106,7 +116,7 @@ class _Fit:
         kind = type("AutoResume", (_AutoResume, self._package.Callback), {})
         savers = _model_checkpoints(trainer, self._package)
         local = [it for it in savers if "://" not in str(it.dirpath)]
-        callback = kind(trainer, self._package, training, local, self._stack)
+        callback = kind(trainer, self._package, training, local, self._rates, self._stack)
         if not training.resume:
             self._load(*arguments, **options)
             return
@@ -153,12 +163,18 @@ class _AutoResume:
     """Saves beside the script's own checkpoints. Closing `stack` detaches it."""
 
     def __init__(
-        self, trainer: Any, package: Any, training: Training, own: list[Any], stack: ExitStack
+        self,
+        trainer: Any,
+        package: Any,
+        training: Training,
+        own: list[Any],
+        rates: LearningRates,
+        stack: ExitStack,
     ) -> None:
         self.own_path: Any = None
         """The checkpoint that the script has named."""
         self._trainer, self._package, self._training = trainer, package, training
-        self._stack = stack
+        self._rates, self._stack = rates, stack
         resume = training.resume
         self._progress = _RankState(**training.load_rank_state()) if resume else _RankState()
         self._step = resume.step if resume else 0
@@ -210,7 +226,10 @@ class _AutoResume:
                     is_given = key in given_folders
                     own.restore(checkpoint["callbacks"][key], folder, is_folder_given=is_given)
             restore_callbacks()
-            if (best := self._best()) and best.callback.best_model_path:
+            best = self._best()
+            # Without a metric, the best model is the newest, which the next save replaces.
+            is_needed = best and (best.callback.monitor or self._training.record.is_finished)
+            if best and is_needed and best.callback.best_model_path:
                 self._training.restore_best(best.callback.best_model_path)
 
         return replaced(connector, restore_callbacks=restore)
@@ -229,6 +248,9 @@ class _AutoResume:
             trainer.should_stop |= trainer.strategy.broadcast(self._progress.has_stopped_early)
             metrics = {name: torch.tensor(it) for name, it in self._progress.metrics.items()}
             trainer.callback_metrics.update(metrics)
+            saved, schedulers = self._saved, [it.scheduler for it in trainer.lr_scheduler_configs]
+            if saved and self._rates.apply_edits(saved["rates"], trainer.optimizers, schedulers):
+                self._check.expect_other_rates()
         else:
             # Lightning starts the first epoch's loader before `on_train_epoch_start`.
             self._progress.epoch_random_state = capture_random_state()
@@ -352,6 +374,7 @@ class _AutoResume:
         state = supplement.Supplement(
             ranks=self._trainer.world_size,
             changes=self._changes.capture(),
+            rates=self._rates.save(),
             position=self._position.save(),
             fingerprint=self._check.note_checkpoint(new, []),
         )

@@ -28,9 +28,8 @@ class SideModels:
         self._initial = {name: _sample(tensors) for name, tensors in self._groups().items()}
 
     def save(self, training: Training, new: NewCheckpoint) -> None:
-        """Every rank has to call this."""
-        if self._initial:
-            training.write_together(lambda: self._write(new))
+        """Every rank has to call this, also one whose callbacks have no models."""
+        training.write_together(lambda: self._write(new))
 
     def restore(self, resume: Checkpoint) -> None:
         if not resume.path(_FILE).exists():
@@ -73,8 +72,9 @@ class SideModels:
 
 
 def _is_plain(tensor: Any) -> bool:
-    is_dense = tensor.layout == torch.strided and not (tensor.is_meta or tensor.is_quantized)
-    return is_dense and type(tensor) in (torch.Tensor, torch.nn.Parameter)
+    if type(tensor) not in (torch.Tensor, torch.nn.Parameter):
+        return False
+    return tensor.layout == torch.strided and not (tensor.is_meta or tensor.is_quantized)
 
 
 def _sample(tensors: dict[str, Any]) -> str:

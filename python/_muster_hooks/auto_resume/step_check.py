@@ -9,7 +9,6 @@ compared after a planned stop.
 from __future__ import annotations
 
 import json
-import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -26,7 +25,7 @@ from muster._ranks import is_first_in_replica
 
 from . import support
 from .joining import Training
-from .step_sample import LOSS, PARTS, Fingerprint, StepSample, compare, is_reproducible
+from .step_sample import LOSS, PARTS, RATES, Fingerprint, StepSample, compare, is_reproducible
 
 
 class StepCheck:
@@ -46,9 +45,9 @@ class StepCheck:
     ) -> None:
         self._training, self._rank, self._begin_sample = training, rank, begin_sample
         self._saved = saved
-        self._expected = (
-            _find_notes(training.resume.folder, rank) if training.resume and saved else {}
-        )
+        # The ranks search together, although only some of them may have a fingerprint.
+        notes = _find_notes(training.resume.folder, rank) if training.resume else {}
+        self._expected = notes if saved else {}
         self._is_first_step = training.resume is not None
         self._restored: dict[str, bool] = {}
         self._compares_losses = True
@@ -75,6 +74,12 @@ class StepCheck:
         with self._guarded():
             if self._saved:
                 self._restored = compare(self._saved, self._fingerprint_now(batches))
+
+    def expect_other_rates(self) -> None:
+        """Compares only what does not depend on the learning rates, which the user has edited."""
+        self._compares_losses = False
+        for fingerprint in filter(None, [self._saved, *self._expected.values()]):
+            fingerprint["digests"].pop(RATES, None)
 
     def add_batch(self, step: int, batch: Any) -> None:
         if self._has_failed or not (self._is_noted() or step in self._expected or self._arriving):
@@ -154,11 +159,13 @@ class StepCheck:
             if self._rank == 0:
                 self._report(step, differing)
         elif not compared:
-            _say(f"step {step} is not checked: its checkpoint has no fingerprint for these ranks")
+            support.say(
+                f"step {step} is not checked: its checkpoint has no fingerprint for these ranks"
+            )
         elif all(is_repeated for is_repeated, _ in results):
-            _say(f"step {step} matches its first run in its {compared}")
+            support.say(f"step {step} matches its first run in its {compared}")
         else:
-            _say(
+            support.say(
                 f"step {step} has no earlier run to compare with; it matches the checkpoint in its "
                 f"{compared}"
             )
@@ -169,7 +176,9 @@ class StepCheck:
             support.report_resume_difference(step, [f"its {it}" for it in parts])
         else:
             # A user who continues another job may have changed the script on purpose.
-            _say(f"step {step} differs from that of the earlier job in its {_listing(parts)}")
+            support.say(
+                f"step {step} differs from that of the earlier job in its {_listing(parts)}"
+            )
 
     def _write_note(self, checkpoint: CheckpointId, step: int, fingerprint: Fingerprint) -> None:
         folders = Folders(self._training.folder)
@@ -224,8 +233,3 @@ def _read_notes(folder: Path, rank: int) -> dict[int, Fingerprint]:
 
 def _listing(parts: list[str]) -> str:
     return " and ".join(filter(None, [", ".join(parts[:-1]), *parts[-1:]]))
-
-
-def _say(text: str) -> None:
-    if is_first_in_replica():
-        sys.stderr.write(f"muster: {text}\n")

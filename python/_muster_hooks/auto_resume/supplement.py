@@ -11,12 +11,14 @@ from typing import Any, TypedDict
 from muster import Checkpoint, NewCheckpoint
 
 from .changes import SavedChanges
+from .rates import SavedRates
 from .step_sample import Fingerprint
 
 
 class Supplement(TypedDict):
     ranks: int
     changes: SavedChanges
+    rates: SavedRates
     position: Any
     """The place in the data, whose form depends on the framework."""
     fingerprint: Fingerprint | None

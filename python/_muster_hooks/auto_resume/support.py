@@ -54,12 +54,17 @@ def refuse(reason: str) -> None:
     notify(f"--auto-resume does not save this training: {reason}")
 
 
+def say(text: str) -> None:
+    if is_first_in_replica():
+        sys.stderr.write(f"muster: {text}\n")
+
+
 def notify(text: str) -> None:
     """Prints a warning once, and makes it an event of the job."""
     if text in _notices or not is_first_in_replica():
         return
     _notices.add(text)
-    sys.stderr.write(f"muster: {text}\n")
+    say(text)
     with suppress(Error, OSError):
         connection = Connection(os.environ["MUSTER_SOCKET"])
         connection.send({"observe": {}})

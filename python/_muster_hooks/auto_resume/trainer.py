@@ -27,6 +27,7 @@ from .. import at_program_start
 from . import fingerprint, joining, supplement, support, trainer_background
 from .changes import ModelChanges
 from .joining import Training, portable
+from .rates import LearningRates, groups_of
 from .record import Facts
 from .side_models import SideModels
 from .signals import HandledSignals
@@ -36,7 +37,8 @@ from .trainer_position import TrainerPosition
 
 _OLDEST_VERSION = (4, 46)
 _METHODS = (
-    "_save_checkpoint _load_rng_state _load_best_model _maybe_log_save_evaluate get_batch_samples"
+    "_save_checkpoint _load_rng_state _load_best_model _load_optimizer_and_scheduler "
+    "_maybe_log_save_evaluate get_batch_samples"
 )
 # The number of steps and epochs is left out, so that a finished training can be extended.
 _SETTINGS = (
@@ -104,6 +106,12 @@ def _facts(trainer: Any) -> Facts:
     )
 
 
+def _has_pruned_adapter(model: Any) -> bool:
+    """PEFT saves such an adapter in other shapes than the model has."""
+    config: Any = getattr(model, "active_peft_config", None)
+    return getattr(config, "peft_type", None) == "ADALORA" and bool(config.rank_pattern)
+
+
 class AutoResume(TrainerCallback):
     """Saves beside the Trainer's own checkpoints. Closing `stack` detaches it."""
 
@@ -138,18 +146,38 @@ class AutoResume(TrainerCallback):
         self._is_restoring = training.resume is not None
         # Whether the checkpoint is from the start of a step, whose batches had been fetched.
         self._has_fetched = False
+        self._rates = LearningRates()
+        load = functools.partial(self._load_optimizer, trainer._load_optimizer_and_scheduler)
+        stack.enter_context(replaced(trainer, _load_optimizer_and_scheduler=load))
         begin = functools.partial(self._begin_training, handler.on_train_begin)
         stack.enter_context(replaced(handler, on_train_begin=begin))
         train_batch = functools.partial(self._train_batch, trainer.training_step)
         stack.enter_context(replaced(trainer, training_step=train_batch))
 
+    def _load_optimizer(self, load: Any, *arguments: Any, **options: Any) -> Any:
+        self._note_configured_rates()
+        return load(*arguments, **options)
+
+    def _note_configured_rates(self) -> None:
+        trainer = self._trainer
+        groups = groups_of([trainer.optimizer])
+        if trainer.is_deepspeed_enabled:
+            # It has already loaded its checkpoint.
+            groups = [[{"lr": trainer.args.learning_rate}] * len(groups[0])]
+        self._rates.note_configured(groups)
+
     def _begin_training(self, call_callbacks: Any, *arguments: Any, **options: Any) -> Any:
         """What the callbacks set up at each start is no change that has to be saved."""
+        trainer, saved = self._trainer, self._saved
+        self._note_configured_rates()
+        optimizers, schedulers = [trainer.optimizer], [trainer.lr_scheduler]
+        if saved and self._rates.apply_edits(saved["rates"], optimizers, schedulers):
+            self._check.expect_other_rates()
         control = call_callbacks(*arguments, **options)
-        self._changes = ModelChanges(self._trainer.model)
-        self._side_models = SideModels(self._trainer)
-        if self._training.resume and self._saved:
-            self._changes.restore(self._saved["changes"])
+        self._changes = ModelChanges(trainer.model)
+        self._side_models = SideModels(trainer)
+        if self._training.resume and saved:
+            self._changes.restore(saved["changes"])
             self._side_models.restore(self._training.resume)
         return control
 
@@ -248,6 +276,7 @@ class AutoResume(TrainerCallback):
         state = supplement.Supplement(
             ranks=self._trainer.args.world_size,
             changes=self._changes.capture(),
+            rates=self._rates.save(),
             position=self._position.save(),
             fingerprint=self._check.note_checkpoint(new, self._position.batches),
         )
@@ -259,6 +288,8 @@ class AutoResume(TrainerCallback):
 
     def _let_trainer_save(self, folder: Path) -> None:
         trainer, state = self._trainer, self._trainer.state
+        if _has_pruned_adapter(trainer.model):
+            raise Error("the Trainer cannot resume an AdaLoRA adapter whose ranks are pruned")
         folder.mkdir(parents=True, exist_ok=True)
         # Saving changes this part of the state, which the script's own checkpoints also hold.
         kept = {

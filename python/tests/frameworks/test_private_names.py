@@ -109,7 +109,9 @@ def objects_of_torch():
     flattened = FullyShardedDataParallel(trainings.network(), device_id=cpu, use_orig_params=True)
     parameter = torch.nn.Parameter(torch.zeros(1))
     _apply_optimizer_in_backward(torch.optim.SGD, [parameter], {"lr": 1})
+    scheduler = torch.optim.lr_scheduler.StepLR(torch.optim.SGD([torch.zeros(1)], lr=1), 1)
     return {
+        "chained_scheduler": torch.optim.lr_scheduler.ChainedScheduler([scheduler]),
         "compiled_model": torch.compile(trainings.network(), backend="eager"),
         "parallel_model": trainings.with_torch(),
         "distributed_tensor": distribute_tensor(torch.zeros(1), DeviceMesh("cpu", [0])),

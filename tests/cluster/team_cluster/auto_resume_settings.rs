@@ -94,6 +94,36 @@ fn lightning_resumes_exactly_or_gets_a_finding() {
 }
 
 #[test]
+#[ignore = "verify: installs PyTorch and the libraries around it"]
+fn an_edited_learning_rate_counts_after_resume() {
+    let arguments = [SCRIPT, "transformers/weighted", "lightning/noise"];
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::copy(script_path(SCRIPT), folder.path().join(SCRIPT)).unwrap();
+    let instance = Instance::up();
+    let run = |options: &[&str]| {
+        let mut run = instance.command(&["run", "--auto-resume", "--name", "rates"]);
+        run.args(["--max-restarts=0", "--env=OMP_NUM_THREADS=1", "--python"]).arg(python());
+        run.arg("--env=MUSTER_CHECKPOINT_EVERY=3600").args(options);
+        run.args(["--", "python"]).args(arguments);
+        Outcome::of(run.current_dir(&folder).output().unwrap())
+    };
+    run(&["--env=PLAN=10:14"]);
+    let resumed = run(&["--resume=rates", "--env=RATE_FACTOR=0.1"]).ok().stdout;
+    assert_eq!(resumed.matches("the script has changed the learning rate").count(), 2, "{resumed}");
+    assert!(!resumed.contains(DIFFERENCE), "{resumed}");
+
+    let mut reference = Command::new(python());
+    reference.args(arguments).env("OMP_NUM_THREADS", "1").env("RATE_FACTOR", "0.1");
+    let expected = Outcome::of(reference.current_dir(&folder).output().unwrap()).ok().stderr;
+    assert_eq!(final_rates(&expected).len(), 2, "{expected}");
+    assert_eq!(final_rates(&resumed), final_rates(&expected));
+}
+
+fn final_rates(output: &str) -> Vec<&str> {
+    output.lines().filter_map(|line| Some(line.split_once("final rate ")?.1)).collect()
+}
+
+#[test]
 #[ignore = "long: installs PyTorch, and builds simulated GPUs"]
 fn two_ranks_on_gpus_with_forked_workers_are_checked_without_a_wait_in_ordinary_steps() {
     if !has_programs(&["g++", "readelf"]) {
