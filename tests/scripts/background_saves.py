@@ -1,9 +1,9 @@
-"""Trains with the Trainer and then with Lightning, and is killed: background_saves.py [FAULT...]
+"""Trains with a loader that forks, and is killed: background_saves.py FRAMEWORKS [FAULT...]
 
-Generation N of a job suffers the N-th FAULT, which is FRAMEWORK:EVENT:STEP. At the event `write`,
-half of a file of that checkpoint is on the disk. At `step`, the last checkpoint is committed.
-The script saves every fourth step, and Muster then does too. Each of Muster's files is held back
-until two more steps have changed the weights, and the loader forks its workers meanwhile.
+FRAMEWORKS is transformers, lightning, or both with a comma. The script saves every fourth step, and
+Muster then does too. Generation N of a job suffers the N-th FAULT, which is EVENT:STEP. At `write`,
+half of a file of that checkpoint is on the disk. At `step`, the last checkpoint is committed. Until
+the fault, each of Muster's files is held back until two more steps have changed the weights.
 """
 
 import hashlib
@@ -19,19 +19,20 @@ import transformers
 from torch.utils.data import DataLoader
 
 RANK, SIZE = int(os.environ.get("RANK", "0")), int(os.environ.get("WORLD_SIZE", "1"))
-FAULT = [*sys.argv[1:], None][min(int(os.environ.get("MUSTER_GENERATION", "1")), len(sys.argv)) - 1]
+GENERATION = int(os.environ.get("MUSTER_GENERATION", "1"))
+FAULT = [*sys.argv[2:], None][min(GENERATION, len(sys.argv) - 1) - 1]
 ON_CPU = "SIMGPU_CARDS" not in os.environ
 STEPS, SAVE_STEPS = 19, 4
-progress = {"framework": "", "step": 0}
+progress = {"step": 0}
 stepped = threading.Condition()
 save = torch.save
 
 
-def finish_step(framework, step):
+def finish_step(step):
     with stepped:
-        progress.update(framework=framework, step=step)
+        progress["step"] = step
         stepped.notify_all()
-    if f"{framework}:step:{step}" == FAULT and RANK == 0:
+    if f"step:{step}" == FAULT and RANK == 0:
         for thread in threading.enumerate():
             if thread.name == "muster-checkpoint":
                 thread.join()
@@ -39,14 +40,14 @@ def finish_step(framework, step):
 
 
 def save_late(state, path, *arguments, **options):
-    if not threading.current_thread().name.startswith("muster-save"):
+    if not FAULT or not threading.current_thread().name.startswith("muster-save"):
         return save(state, path, *arguments, **options)
     step = int(str(path).rpartition(".staging-step-")[2][:8])
     with stepped:
         stepped.wait_for(lambda: progress["step"] >= step + 2)
     save(state, path)
-    print(f"written in the background: {progress['framework']} {path.name}", flush=True)
-    if f"{progress['framework']}:write:{step}" == FAULT:
+    print(f"written in the background: {path.name}", flush=True)
+    if f"write:{step}" == FAULT:
         os.truncate(path, path.stat().st_size // 2)
         os.kill(os.getpid(), signal.SIGKILL)
 
@@ -63,7 +64,7 @@ class Model(torch.nn.Module):
 
 class TrainerFaults(transformers.TrainerCallback):
     def on_step_end(self, args, state, control, **_):
-        finish_step("transformers", state.global_step)
+        finish_step(state.global_step)
 
 
 class Module(lightning.LightningModule):
@@ -75,7 +76,7 @@ class Module(lightning.LightningModule):
         return self.model(**batch)["loss"]
 
     def on_train_batch_end(self, *_):
-        finish_step("lightning", self.global_step)
+        finish_step(self.global_step)
 
     def configure_optimizers(self):
         return torch.optim.Adam(self.parameters(), 0.01)
@@ -117,11 +118,10 @@ def train_lightning(rows):
 
 warnings.simplefilter("ignore")
 torch.save = save_late
-results = []
-for train in (train_transformers, train_lightning):
-    finish_step("", 0)
+for framework in sys.argv[1].split(","):
     torch.manual_seed(0)
+    train = train_transformers if framework == "transformers" else train_lightning
     model = train([{"inputs": row} for row in torch.rand(6 * SIZE, 8)])
-    results.append(repr([parameter.tolist() for parameter in model.parameters()]))
-if RANK == 0:
-    print("result", *(hashlib.sha256(it.encode()).hexdigest()[:12] for it in results), flush=True)
+    weights = repr([parameter.tolist() for parameter in model.parameters()])
+    if RANK == 0:
+        print(f"result of {framework}: {hashlib.sha256(weights.encode()).hexdigest()}", flush=True)
