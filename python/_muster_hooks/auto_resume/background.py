@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
@@ -29,12 +30,14 @@ class BackgroundWriter:
         # The previous save may have outlasted its timeout.
         wait(self._running)
         try:
-            rebuild = self._copies.take(state)
+            rebuild = self._copies.take(state, path.parent)
         except CannotCopy as reason:
             self.explain_pause(str(reason))
-            torch.save(state, path)
         else:
             self.add(lambda: torch.save(rebuild(), path))
+            return
+        # The exception would keep the pickled state in memory during the write.
+        torch.save(state, path)
 
     def add(self, write: Callable[[], None]) -> None:
         self._writes.append(write)
@@ -57,6 +60,9 @@ class BackgroundWriter:
             try:
                 for write in writes:
                     write()
+            except Exception as error:
+                release_frames(error)
+                raise
             finally:
                 self._copies.release()
             finish()
@@ -71,3 +77,10 @@ class BackgroundWriter:
         self._writes = []
         wait(self._running)
         self._copies.release()
+
+
+def release_frames(error: BaseException | None) -> None:
+    """Closes the file of a failed write, whose space would stay in use after its deletion."""
+    while error:
+        traceback.clear_frames(error.__traceback__)
+        error = error.__context__

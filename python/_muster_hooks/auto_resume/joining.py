@@ -7,6 +7,7 @@ import pickle
 import shutil
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -30,7 +31,7 @@ from muster._identity import local_path, portable_path
 from muster._ranks import Ranks
 from muster._shards import begin_verification
 
-from .background import BackgroundWriter
+from .background import BackgroundWriter, release_frames
 from .record import MIN_INTERVAL_SECONDS, Facts, Record, continues, describe_difference
 from .support import notify, refuse
 from .timestamps import differs_by_later_time
@@ -87,29 +88,24 @@ class Training:
             with checkpoint(step) as new:
                 new._prefers_background = not is_last
                 started = time.monotonic()
-                yield new
+                with _failing_together():
+                    yield new
                 self.record.is_finished = is_finished
                 if written := self.writer.start(lambda: self._finish_save(new, started)):
+                    written.add_done_callback(self._back_off_if_failed)
                     new.wait_for(written)
-        except _SaveFailed as failure:
+        except (_SaveFailed, OSError) as failure:
             self.writer.discard()
             # The script must not fail because of a save that it did not ask for.
             notify(f"--auto-resume could not save, and the training goes on: {failure}")
-            self.record.interval = min(2 * self.record.interval, _MAX_INTERVAL_SECONDS)
-            self._set_interval()
+            self._back_off()
 
     def write_together(self, write: Callable[[], None]) -> None:
         """Returns once all ranks have written, and leaves the block of `save` if any has failed."""
-        failure = None
-        try:
+        # A rank that has already failed would miss the collectives of `write`.
+        _share_failure(None)
+        with _failing_together():
             write()
-        except _SaveFailed:
-            # All ranks have left a nested call.
-            raise
-        except Exception as error:
-            failure = describe(error)
-        if failure := next(filter(None, values_of_all_ranks(failure)), None):
-            raise _SaveFailed(failure)
 
     def save_rank_state(self, new: NewCheckpoint, state: dict[str, Any]) -> None:
         new.path(Progress.file_name(self._session.ranks.rank)).write_bytes(pickle.dumps(state))
@@ -148,9 +144,39 @@ class Training:
         if self._session.ranks.rank == 0:
             self.record.save(new)
 
+    def _back_off_if_failed(self, written: Future[None]) -> None:
+        if written.exception():
+            # The generation may have ended meanwhile.
+            with suppress(OSError):
+                self._back_off()
+
+    def _back_off(self) -> None:
+        self.record.interval = min(2 * self.record.interval, _MAX_INTERVAL_SECONDS)
+        self._set_interval()
+
     def _set_interval(self) -> None:
         if self._session.ranks.rank == 0:
             self._session.set_interval(self._fixed_interval or self.record.interval)
+
+
+@contextmanager
+def _failing_together() -> Iterator[None]:
+    """Raises `_SaveFailed` in all ranks if the block has failed in any."""
+    failure = None
+    try:
+        yield
+    except _SaveFailed:
+        # All ranks have left a nested block.
+        raise
+    except Exception as error:
+        failure = describe(error)
+        release_frames(error)
+    _share_failure(failure)
+
+
+def _share_failure(own: str | None) -> None:
+    if failure := next(filter(None, values_of_all_ranks(own)), None):
+        raise _SaveFailed(failure)
 
 
 def verify_early() -> None:

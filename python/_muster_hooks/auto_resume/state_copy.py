@@ -8,8 +8,10 @@ from __future__ import annotations
 import io
 import mmap
 import pickle
+import shutil
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import torch
@@ -17,6 +19,8 @@ import torch
 from .memory import room_for_copy
 
 _ALIGNMENT_BYTES = 64
+# Data other than tensors, such as a replay buffer of arrays, is held both pickled and rebuilt.
+_COPIES_OF_OTHER_DATA = 2
 # Linux has it since 4.14, but Python's module does not.
 _MADV_WIPEONFORK = 18
 
@@ -44,15 +48,24 @@ class StateCopies:
         self._buffers: list[mmap.mmap] = []
         self._used = 0
         self._room: int | None = None
+        self._unwritten = 0
 
-    def take(self, state: Any) -> Callable[[], Any]:
-        """Returns a function that rebuilds `state` as it is now, in any thread, until `release`."""
+    def take(self, state: Any, folder: Path) -> Callable[[], Any]:
+        """Returns a function that rebuilds `state` as it is now, in any thread, until `release`.
+
+        The caller is going to write it to `folder`.
+        """
         pickled = io.BytesIO()
         pickler = _Pickler(pickled)
         pickler.dump(state)
 
         sizes = [_aligned(storage.nbytes()) for storage in pickler.storages]
-        buffer = self._next_buffer(max(sum(sizes), 1))
+        try:
+            self._reserve(sum(sizes), pickled.tell(), folder)
+            buffer = self._next_buffer(max(sum(sizes), 1))
+        except (OSError, LookupError, ValueError) as error:
+            raise CannotCopy(f"no room can be set aside for a copy: {error!r}") from error
+
         copies, offset = [], 0
         for storage, size in zip(pickler.storages, sizes):
             copy = torch.empty(0, dtype=torch.uint8, device="cpu")
@@ -69,21 +82,25 @@ class StateCopies:
         for buffer in self._buffers[: self._used]:
             buffer.madvise(mmap.MADV_FREE)
         del self._buffers[self._used :]
-        self._used, self._room = 0, None
+        self._used, self._room, self._unwritten = 0, None, 0
+
+    def _reserve(self, tensor_bytes: int, other_bytes: int, folder: Path) -> None:
+        if self._room is None:
+            self._room = room_for_copy(sum(map(len, self._buffers)))
+        size = tensor_bytes + _COPIES_OF_OTHER_DATA * other_bytes
+        if size > self._room:
+            raise CannotCopy(
+                f"a copy of {size / 1e6:.0f} MB would leave too little memory for the job"
+            )
+        # A running script would fail at its own files while the disk is full.
+        if self._unwritten + size > shutil.disk_usage(folder).free:
+            raise CannotCopy("the disk may have too little room for them")
+        self._room -= size
+        self._unwritten += size
 
     def _next_buffer(self, size: int) -> mmap.mmap:
-        try:
-            if self._room is None:
-                self._room = room_for_copy(sum(map(len, self._buffers)))
-            if size > self._room:
-                raise CannotCopy(
-                    f"a copy of {size / 1e6:.0f} MB would leave too little memory for the job"
-                )
-            if self._used == len(self._buffers) or len(self._buffers[self._used]) != size:
-                self._buffers[self._used :] = [_allocate(size)]
-        except (OSError, LookupError, ValueError) as error:
-            raise CannotCopy(f"no memory can be set aside for a copy: {error!r}") from error
-        self._room -= size
+        if self._used == len(self._buffers) or len(self._buffers[self._used]) != size:
+            self._buffers[self._used :] = [_allocate(size)]
         self._used += 1
         return self._buffers[self._used - 1]
 
