@@ -78,11 +78,7 @@ def _name_descriptor(observer: Observer) -> object:
         """It has no `__get__`, so Python reads the name from the file object as usual."""
 
         def __set__(self, file: io.FileIO, name: Any) -> None:
-            attributes = file.__dict__
-            is_renamed = "name" in attributes
-            attributes["name"] = name
-            if is_renamed:
-                return
+            file.__dict__["name"] = name
             try:
                 # This is all that a file of a data set costs.
                 if name.endswith(ignored[name.rpartition("/")[0]]) and not is_writable(file):

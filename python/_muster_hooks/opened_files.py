@@ -252,7 +252,8 @@ class Observer:
         return name
 
     def _note_write(self, kind: str, opened: str, path: str) -> None:
-        if path.endswith(DELETED):
+        # A link may lead to a pipe, which has no path.
+        if path.endswith(DELETED) or not path.startswith("/"):
             return
         is_outside = not path.startswith(self._root)
         if is_outside and (self._is_cache(path) or _is_device(path) or path.startswith("/proc/")):

@@ -117,7 +117,10 @@ PRELUDE = """
 import ctypes, importlib.util, io, os, pathlib, posix, runpy, shutil, subprocess, sys, tempfile
 import _io
 folder = os.open("sub", os.O_RDONLY)
-class Subclass(io.FileIO): pass
+class Subclass(io.FileIO):
+    def __init__(self, path):
+        self.name = path
+        super().__init__(path)
 def in_fork(work):
     if os.fork() == 0:
         work()
@@ -186,6 +189,11 @@ def test_every_way_to_write_a_file_is_noted(run):
     assert unnoted(WRITES, "write", records) == []
     # A record of a folder would make all of its files outputs.
     assert [key for key in records if key[0] == "read" or key[1] in (".", "sub")] == []
+
+
+def test_a_link_to_a_pipe_is_no_output(run):
+    (run.project / "log").symlink_to("/dev/stdout")
+    assert run.start("open('log', 'w').write('text')") == ("text", {})
 
 
 def test_the_script_is_noted(run):
