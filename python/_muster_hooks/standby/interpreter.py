@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import _functools  # type: ignore[import-not-found]
+import _operator
 import _socket
 import marshal
 import os
@@ -77,11 +79,13 @@ class Standby:
                 guard.check(event, arguments)
                 dependencies.record(event, arguments)
 
-        # Python has no way to remove the hook.
-        sys.addaudithook(audit)
+        hook = _functools.partial(audit)
+        sys.addaudithook(hook)
         finish_startup()
         self._import()
         self._is_importing = False
+        # Python has no way to remove the hook, but a built-in function costs the least.
+        hook.__setstate__((_operator.is_, (), None, None))
         if changed := dependencies.finish():
             self._give_up("unusable", f"{changed} changed while it was imported")
 
