@@ -16,7 +16,7 @@ const MIN_ENTRIES_OF_DIRECTORY: usize = 500;
 
 /// Returns the paths of the links below `root`, the shallowest first, without following any.
 ///
-/// The search is bounded. It leaves out hidden entries, and the directories that `is_skipped` names.
+/// The search is bounded. It leaves out hidden entries and the directories that `is_skipped` names.
 pub fn shallow_links(root: &Path, is_skipped: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
     let mut links = Vec::new();
     let mut pending = VecDeque::from([root.to_owned()]);
