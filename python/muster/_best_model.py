@@ -7,7 +7,6 @@ it resumes. So each rank looks for its own copy, and receives what it lacks from
 from __future__ import annotations
 
 import os
-import shutil
 import socket
 import sys
 from dataclasses import dataclass
@@ -15,7 +14,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from . import Checkpoint, _require_session
-from ._folders import CheckpointId, Folders, files_below
+from ._folders import CheckpointId, Folders, files_below, remove_folder
 
 _RECEIVED_FOLDER = ".best"
 _CHUNK_BYTES = 32 << 20
@@ -92,7 +91,7 @@ def distribute(stored: str, resume: Checkpoint | None, skip: tuple[str, ...] = (
     neighbours = [rank for rank in incomplete if inventories[rank].replica == own.replica]
     is_writer = neighbours[:1] == [distributed.get_rank()]
     if is_writer:
-        shutil.rmtree(received, ignore_errors=True)
+        remove_folder(received)
     distributed.barrier()
 
     # The path names its checkpoint, so that it never leads to the weights of another one.

@@ -137,9 +137,7 @@ class Folders:
         for found, entry in self._entries():
             is_obsolete = found not in kept or entry == self.unused(found)
             if found < before and is_obsolete and entry not in spare:
-                # On a network file system, this raises if another rank removes the folder too.
-                with suppress(OSError):
-                    shutil.rmtree(entry, ignore_errors=True)
+                remove_folder(entry)
                 # That call leaves the link of a staging name.
                 with suppress(OSError):
                     entry.unlink()
@@ -150,6 +148,13 @@ class Folders:
             for entry in self.root.iterdir()
             if (found := CheckpointId.of_folder(entry.name))
         )
+
+
+def remove_folder(path: Path) -> None:
+    """Deletes as much of a folder as it can."""
+    # On a network file system, this raises in spite of its option if another rank does the same.
+    with suppress(OSError):
+        shutil.rmtree(path, ignore_errors=True)
 
 
 def files_below(path: Path, is_skipped: Callable[[Path], bool] = lambda _: False) -> Iterator[Path]:

@@ -10,13 +10,13 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import sys
 import threading
 from contextlib import closing, suppress
 from pathlib import Path
 
 from ._connection import Connection, Error, Message
+from ._folders import remove_folder
 from ._shards import sync
 
 _FOLDER = ".commits"
@@ -67,7 +67,7 @@ class Record:
         self._store(record)
         for generation in generations:
             if generation < self._generation:
-                shutil.rmtree(self._folder(generation), ignore_errors=True)
+                remove_folder(self._folder(generation))
         return record
 
     def _load(self, generations: list[int]) -> Message:

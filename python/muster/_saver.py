@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import sys
 import threading
 from collections.abc import Iterator
@@ -16,7 +15,7 @@ from . import _background
 from ._connection import Connection, Error, Interrupted, Message
 from ._description import mark_pin, write_description
 from ._diagnosis import describe
-from ._folders import MANIFESTS, CheckpointId, Folders
+from ._folders import MANIFESTS, CheckpointId, Folders, remove_folder
 from ._new_checkpoint import NewCheckpoint
 from ._ranks import Ranks
 from ._shards import Shards, ShardWriter, discard, is_disk_full
@@ -271,7 +270,7 @@ class Saver:
 
     def _delete_uncommitted(self, keep: int) -> None:
         while len(self._uncommitted) > keep:
-            shutil.rmtree(self._uncommitted.pop(0), ignore_errors=True)
+            remove_folder(self._uncommitted.pop(0))
 
     def _sync_folders(self, before: CheckpointId) -> None:
         # Every process publishes, so that its paths are valid as soon as it learns of the commit.
