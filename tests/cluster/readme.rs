@@ -35,6 +35,7 @@
 //! | three coordinators tolerate a failure | `machines::a_job_trains_through_everything` |
 //! | the nodes get the user's packages | `submitting::a_node_that_shares_no_files` |
 //! | jobs run in images | `containers`, `images` |
+//! | a run in a Slurm job continues after a requeue | `slurm::attempts` |
 //! | Muster runs on Kubernetes | `operator::installation`, `helm_chart` |
 //! | the packages install and train | `packages` |
 
