@@ -24,6 +24,9 @@ const RANK_COUNT: usize = 2;
 /// Long enough for a standby to be prepared.
 const RESTART_INTERVAL: Duration = Duration::from_secs(25);
 const GOODPUT_INTERVAL: Duration = Duration::from_secs(60);
+/// The seconds between kills, whose mean is that interval. Equal ones would always hit the same
+/// phase between two saves.
+const SECONDS_BETWEEN_KILLS: [u64; 10] = [60, 35, 80, 50, 70, 45, 90, 30, 65, 75];
 const PAUSE_PER_USUAL_GAP: f64 = 10.0;
 /// The first start may have to build the environment.
 const START_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -67,13 +70,13 @@ struct Kills {
 }
 
 /// Repeatedly kills a rank that is training.
-fn kills(folder: &Path, ranks: usize, count: usize, every: Duration) -> Kills {
+fn kills(folder: &Path, ranks: usize, delays: &[Duration]) -> Kills {
     let mut kills = Kills::default();
     let mut victim = stepped(folder, ranks, 0);
     let mut killed = Instant::now();
-    for restarts in 1..=count {
+    for (restarts, delay) in (1..).zip(delays) {
         until_within(2 * GOODPUT_INTERVAL, "the next fault is due", || {
-            (killed.elapsed() >= every).then_some(())
+            (killed.elapsed() >= *delay).then_some(())
         });
         killed = Instant::now();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is set");
@@ -114,7 +117,7 @@ fn torchrun(bin: &Path, script: &str, workers: u32) -> Samples {
     let folder = tempfile::tempdir().expect("room");
     let mut command = torchrun_command(bin, RANK_COUNT, script, folder.path());
     command.env("LOADER_WORKERS", workers.to_string());
-    while_running(command, || kills(folder.path(), RANK_COUNT, 5, Duration::ZERO).recoveries)
+    while_running(command, || kills(folder.path(), RANK_COUNT, &[Duration::ZERO; 5]).recoveries)
 }
 
 /// Starts a job in a folder of its own, and returns that folder. `launcher` precedes the script.
@@ -145,7 +148,7 @@ fn restarts(cluster: &Cluster) {
             let job = format!("{name}-{how}");
             let options = format!("{limit}--env LOADER_WORKERS={workers} {launcher}");
             let folder = submit(cluster, &job, &options, &script);
-            let ours = kills(&folder, RANK_COUNT, 3, RESTART_INTERVAL).recoveries;
+            let ours = kills(&folder, RANK_COUNT, &[RESTART_INTERVAL; 3]).recoveries;
             timed(&mut cluster.muster(&["delete", &job]));
 
             let bin = programs_beside(&stepped(&folder, RANK_COUNT, 0).torch);
@@ -223,10 +226,11 @@ struct Disturbed {
 
 impl Disturbed {
     fn measure(folder: &Path, ranks: usize, step_seconds: f64) -> Self {
-        let every = if is_measurement() { GOODPUT_INTERVAL } else { Duration::ZERO };
+        let delays = SECONDS_BETWEEN_KILLS.map(Duration::from_secs);
+        let delays: &[_] = if is_measurement() { &delays } else { &[Duration::ZERO] };
         stepped(folder, ranks, 0);
         let started = Instant::now();
-        let Kills { times, recoveries } = kills(folder, ranks, rounds(10), every);
+        let Kills { times, recoveries } = kills(folder, ranks, delays);
         let elapsed = started.elapsed().as_secs_f64();
 
         let first_steps = measured(folder, "first");
