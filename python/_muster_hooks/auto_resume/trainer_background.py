@@ -78,6 +78,8 @@ def writing_with(writer: BackgroundWriter, trainer: Any) -> Iterator[None]:
         stack.enter_context(replaced(trainer, _save_rng_state=lambda *_: None))
         if _has_plain_model(trainer):
             stack.enter_context(replaced(trainer, save_model=save_model))
+        elif not hasattr(trainer.model, "peft_config"):
+            writer.explain_pause("its weights are saved in their own way")
         yield
 
 
