@@ -10,16 +10,20 @@ const MIN_OPTIMUM: Millis = Millis(500);
 /// One failure says too little to overrule the user's interval. Muster's own rests on even less,
 /// and the estimate grows again while the job runs undisturbed.
 const FAILURES_TO_OVERRULE_USER: u64 = 2;
+/// An automatic interval is at least this many times as long as a write in the background. Such a
+/// write hardly pauses the job, but takes its share of the cores and of a disk that others use.
+const MIN_INTERVAL_PER_WRITE: u64 = 2;
 /// The pause that is assumed until the job has committed a checkpoint.
 const ASSUMED_PAUSE: Millis = Millis(1000);
 
 /// Returns the program's interval, or Young's optimum for the observed failures if that is shorter.
 ///
 /// Exceptions do not count: saving more often would only push out the checkpoints from before a
-/// bug.
+/// bug. `write` is how long the latest checkpoint was written in the background.
 pub(super) fn effective(
     settings: &TrainingSettings,
     spans: &[Span],
+    write: Millis,
     now: Timestamp,
 ) -> Option<Millis> {
     let requested = settings.interval?.max(MIN_REQUESTED);
@@ -44,7 +48,9 @@ pub(super) fn effective(
     }
     let pause = paused.checked_div(commits).unwrap_or(ASSUMED_PAUSE.0);
     let optimum = Millis(pause.saturating_mul(2 * training / failures).isqrt());
-    Some(optimum.clamp(MIN_OPTIMUM, requested))
+    let rest = if settings.has_automatic_interval { write.0 } else { 0 };
+    let rest = Millis(rest.saturating_mul(MIN_INTERVAL_PER_WRITE));
+    Some(optimum.max(rest).clamp(MIN_OPTIMUM, requested))
 }
 
 #[cfg(test)]
@@ -66,14 +72,16 @@ mod tests {
     fn interval(seconds: u64, has_automatic_interval: bool, spans: &[Span]) -> Millis {
         let interval = Some(Millis::from_secs(seconds));
         let settings = TrainingSettings { interval, has_automatic_interval, ..Default::default() };
-        effective(&settings, spans, Timestamp(100_000)).unwrap()
+        effective(&settings, spans, Millis(8000), Timestamp(100_000)).unwrap()
     }
 
     #[test]
     fn an_automatic_interval_shortens_at_the_first_failure() {
         assert_eq!(interval(600, true, &[generation(Ending::Stopped)]), Millis(600_000));
         let failed = generation(Ending::Failed("killed".into()));
+        let without_pause = Span { paused: Millis(0), ..failed.clone() };
         assert_eq!(interval(600, true, &[failed]), Millis(20_000));
+        assert_eq!(interval(600, true, &[without_pause]), Millis(16_000));
     }
 
     #[test]

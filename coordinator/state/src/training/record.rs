@@ -2,8 +2,8 @@
 
 use muster_model::pins::{PinId, PinRequest};
 use muster_model::{
-    Checkpoint, CheckpointId, Closed, Finiteness, Gathering, Restore, SaveId, SaveRequest, Shards,
-    StackGroups, Timestamp, TrainingOrder, TrainingSettings, TrainingStep,
+    Checkpoint, CheckpointId, Closed, Finiteness, Gathering, Millis, Restore, SaveId, SaveRequest,
+    Shards, StackGroups, Timestamp, TrainingOrder, TrainingSettings, TrainingStep,
 };
 use serde::{Deserialize, Serialize};
 
@@ -130,6 +130,16 @@ pub(super) struct Hang {
 }
 
 impl Training {
+    /// Returns how long the latest checkpoint took to commit after the training had continued.
+    pub(super) fn last_background_write(&self) -> Millis {
+        match self.latest().zip(self.deferred) {
+            Some((latest, deferred)) if latest.id == deferred.checkpoint => {
+                latest.committed.since(deferred.since)
+            }
+            _ => Millis(0),
+        }
+    }
+
     /// The checkpoint to resume from.
     pub fn latest(&self) -> Option<&Checkpoint> {
         self.kept.iter().rfind(|checkpoint| checkpoint.damage.is_none())

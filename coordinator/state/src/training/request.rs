@@ -148,8 +148,9 @@ impl Edit<'_, '_> {
     pub(super) fn schedule(&mut self) {
         let now = self.draft.now;
         let spans = timeline::spans(self.draft, self.job);
-        let periodic =
-            interval::effective(&self.training.settings, spans, now).map(|every| now.plus(every));
+        let write = self.training.last_background_write();
+        let every = interval::effective(&self.training.settings, spans, write, now);
+        let periodic = every.map(|every| now.plus(every));
         let signal = crate::lifecycle::early_signal(self.draft, self.job).map(|(_, due)| due);
         let next = periodic.into_iter().chain(signal.filter(|due| *due > now)).min();
         self.training.scheduled = if self.is_fully_running() { next } else { None };
