@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from _muster_hooks.auto_resume import joining, record, support
+from _muster_hooks.auto_resume import record, support
 from _muster_hooks.auto_resume.lightning_files import written_after
 from _muster_hooks.auto_resume.record import Facts, Record
 from _muster_hooks.auto_resume.timestamps import differs_by_later_time
@@ -95,7 +95,7 @@ def test_an_unsupported_version_is_refused(monkeypatch, version, needs, is_suppo
 def test_the_interval_is_a_number_of_seconds(monkeypatch, text, seconds):
     monkeypatch.setenv("MUSTER_CHECKPOINT_EVERY", text)
     with pytest.raises(Error) if seconds == 0 else nullcontext():
-        assert joining._fixed_interval() == seconds
+        assert record.fixed_interval() == seconds
 
 
 def test_replaced_attributes_return_after_an_error():

@@ -15,7 +15,6 @@ from typing import Any
 
 from muster import (
     Checkpoint,
-    Error,
     NewCheckpoint,
     _has_own_session,
     _join_automatically,
@@ -31,13 +30,20 @@ from muster._identity import local_path, portable_path
 from muster._ranks import Ranks
 from muster._shards import begin_verification
 
+from ..observer.hooks import is_from_signal_handler
 from .background import BackgroundWriter, release_frames
-from .record import MIN_INTERVAL_SECONDS, Facts, Record, continues, describe_difference
+from .record import (
+    MIN_INTERVAL_SECONDS,
+    Facts,
+    Record,
+    continues,
+    describe_difference,
+    fixed_interval,
+)
 from .support import notify, refuse
 from .timestamps import differs_by_later_time
 
 FOLDER_VARIABLE = "MUSTER_CHECKPOINT_FOLDER"
-EVERY_VARIABLE = "MUSTER_CHECKPOINT_EVERY"
 # It has the rank that has begun to verify, whose child processes need not do that again.
 _VERIFYING_VARIABLE = "MUSTER_VERIFYING_RANK"
 _KEEP = 2
@@ -68,7 +74,7 @@ class Training:
         self._session = _require_session()
         self.folder = self._session.folder
         self.writer = BackgroundWriter(self._session.ranks)
-        self._fixed_interval = _fixed_interval()
+        self._fixed_interval = fixed_interval()
         self._save_seconds: float | None = None
         self._set_interval()
 
@@ -84,8 +90,10 @@ class Training:
         What it hands to `writer` is written after the block, and before the commit. The last save
         of an interrupted training is not that of a finished one.
         """
+        has_begun = False
         try:
             with checkpoint(step) as new:
+                has_begun = True
                 new._prefers_background = not is_last
                 started = time.monotonic()
                 with _failing_together():
@@ -96,6 +104,8 @@ class Training:
                     new.wait_for(written)
         except (_SaveFailed, OSError) as failure:
             self.writer.discard()
+            if not has_begun or is_from_signal_handler(failure):
+                raise
             # The script must not fail because of a save that it did not ask for.
             notify(f"--auto-resume could not save, and the training goes on: {failure}")
             self._back_off()
@@ -169,6 +179,8 @@ def _failing_together() -> Iterator[None]:
         # All ranks have left a nested block.
         raise
     except Exception as error:
+        if is_from_signal_handler(error):
+            raise
         failure = describe(error)
         release_frames(error)
     _share_failure(failure)
@@ -216,13 +228,13 @@ def join(facts: Facts, ranks: Ranks) -> Iterator[Training | None]:
 def _find(own: Record, ranks: Ranks) -> Training | None:
     """Tries the job's trainings in order, because a script may skip those that have finished."""
     folder = os.environ.get(FOLDER_VARIABLE) or "checkpoints"
-    every = _fixed_interval() or MIN_INTERVAL_SECONDS
+    every = fixed_interval() or MIN_INTERVAL_SECONDS
     others: list[str] = []
     while True:
         # The coordinator tells a job's programs apart, so the first training needs no name.
         name = f"auto-{_Process.first_number}-{_Process.joins + 1}" if _Process.joins else None
         session, resume = _join_automatically(
-            folder, name, ranks, every=every, keep=_KEEP, chooses_interval=not _fixed_interval()
+            folder, name, ranks, every=every, keep=_KEEP, chooses_interval=not fixed_interval()
         )
         if not session.selection or not session.is_connected:
             return None
@@ -281,13 +293,3 @@ def copy_whole(source: Path, target: Path) -> None:
     else:
         shutil.copyfile(source, partial)
     partial.replace(target)
-
-
-def _fixed_interval() -> float | None:
-    text = os.environ.get(EVERY_VARIABLE)
-    if not text:
-        return None
-    with suppress(ValueError):
-        if 0 < float(text) < float("inf"):
-            return float(text)
-    raise Error(f"{EVERY_VARIABLE} is {text!r}; set it to a number of seconds above 0")

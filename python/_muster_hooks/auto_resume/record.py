@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+import os
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 
-from muster import Checkpoint, NewCheckpoint
+from muster import Checkpoint, Error, NewCheckpoint
 
+EVERY_VARIABLE = "MUSTER_CHECKPOINT_EVERY"
 MIN_INTERVAL_SECONDS = 2.0
 _RECORD_FILE = "auto-resume.json"
 
@@ -67,3 +70,14 @@ def describe_difference(own: Record, saved: Record | None) -> str:
         return "was saved without --auto-resume"
     names = [name for name, value in vars(own.facts).items() if value != getattr(saved.facts, name)]
     return f"differs in its {' and '.join(names)}"
+
+
+def fixed_interval() -> float | None:
+    """Returns the seconds between saves, if the user has set them."""
+    text = os.environ.get(EVERY_VARIABLE)
+    if not text:
+        return None
+    with suppress(ValueError):
+        if 0 < float(text) < float("inf"):
+            return float(text)
+    raise Error(f"{EVERY_VARIABLE} is {text!r}; set it to a number of seconds above 0")

@@ -290,7 +290,7 @@ class AutoResume(TrainerCallback):
         trainer, state = self._trainer, self._trainer.state
         if _has_pruned_adapter(trainer.model):
             raise Error("the Trainer cannot resume an AdaLoRA adapter whose ranks are pruned")
-        folder.mkdir(parents=True, exist_ok=True)
+        self._training.write_together(lambda: folder.mkdir(parents=True, exist_ok=True))
         # Saving changes this part of the state, which the script's own checkpoints also hold.
         kept = {
             "best_model_checkpoint": state.best_model_checkpoint,

@@ -1,9 +1,11 @@
 """A save of `--auto-resume` that fails in one rank ends neither the script nor the other ranks."""
 
 import os
+import signal
 from datetime import timedelta
 from pathlib import Path
 
+import pytest
 import torch
 
 from _muster_hooks.auto_resume.joining import Training
@@ -34,6 +36,13 @@ def save_on_full_disk(rank, folder):
             training.write_together(lambda moment=moment: write(moment == "within"))
             write(moment == "after")
         assert training.record.interval == 2 * interval, moment
+
+    def time_out(number, frame):
+        raise TimeoutError("the script's own alarm")
+
+    signal.signal(signal.SIGALRM, time_out)
+    with pytest.raises(TimeoutError), training.save(4, is_last=False, is_finished=False):
+        signal.raise_signal(signal.SIGALRM)
 
 
 def test_all_ranks_go_on_and_save_less_often(tmp_path):
