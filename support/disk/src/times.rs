@@ -22,8 +22,8 @@ impl Touch for File {
     }
 }
 
-/// Whether a file system may report `stored_ns` for a time that was set to `given_ns`. Some, such as
-/// Lustre, keep only whole seconds.
+/// Whether a file system may report `stored_ns` for a time that was set to `given_ns`. Some, such
+/// as Lustre, keep only whole seconds.
 pub fn is_stored_time(stored_ns: i64, given_ns: i64) -> bool {
     stored_ns == given_ns || stored_ns == given_ns - given_ns.rem_euclid(NANOSECONDS_PER_SECOND)
 }

@@ -17,6 +17,8 @@ use super::{MAX_DEPTH, if_accessible, names_in};
 const COMPARED_CHECKPOINTS: usize = 2;
 /// The last file that torch.distributed.checkpoint writes. Other hidden files are often temporary.
 const DISTRIBUTED_METADATA: &str = ".metadata";
+/// The files with which torch.distributed.checkpoint and Hugging Face's Trainer end a save.
+const FINAL_FILES: [&str; 2] = [DISTRIBUTED_METADATA, "trainer_state.json"];
 const ZIP_START: &[u8] = b"PK\x03\x04";
 const ZIP_END: &[u8] = b"PK\x05\x06";
 /// The last record of a zip archive, with the longest comment.
@@ -31,12 +33,11 @@ type Files = BTreeMap<PathBuf, SystemTime>;
 /// of the earlier checkpoints. Those are given with the newest first.
 pub(super) fn is_incomplete(path: &Path, earlier: &[PathBuf]) -> io::Result<bool> {
     let own = files(path, MAX_DEPTH)?;
-    let mut lacks_files = !earlier.is_empty();
+    let mut others = Vec::new();
     for other in earlier.iter().take(COMPARED_CHECKPOINTS) {
-        lacks_files = lacks_files
-            && is_beginning_of(&relative(&own, path), &relative(&files(other, MAX_DEPTH)?, other));
+        others.push(relative(&files(other, MAX_DEPTH)?, other));
     }
-    if own.is_empty() || lacks_files {
+    if own.is_empty() || lacks_last_files(&relative(&own, path), &others) {
         return Ok(true);
     }
     for file in own.keys() {
@@ -45,6 +46,14 @@ pub(super) fn is_incomplete(path: &Path, earlier: &[PathBuf]) -> io::Result<bool
         }
     }
     Ok(false)
+}
+
+/// Whether a checkpoint lacks the last file of all others, or one that is known to end a save.
+fn lacks_last_files(own: &Files, others: &[Files]) -> bool {
+    let longer = Vec::from_iter(others.iter().filter(|other| is_beginning_of(own, other)));
+    let ends_save = |name: &PathBuf| FINAL_FILES.iter().any(|last| name.ends_with(last));
+    let mut missing = longer.iter().flat_map(|it| it.keys()).filter(|it| !own.contains_key(*it));
+    missing.any(ends_save) || (!others.is_empty() && longer.len() == others.len())
 }
 
 /// Whether a checkpoint has only files of another one, and lacks one that was written last there.
@@ -149,6 +158,7 @@ mod tests {
         for (earlier, expected) in [
             (["model state", "model state"], true),
             (["model .metadata", "model .metadata"], true),
+            (["model .metadata", "model"], true),
             (["model scores", "model"], false),
             (["best model", "best model"], false),
             (["other state", "other state"], false),

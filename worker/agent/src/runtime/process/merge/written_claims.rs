@@ -225,11 +225,15 @@ fn create_directory(claim: &ClaimDirectory, chosen: Option<&ReplicaAccount>) -> 
 
 /// Whether ranks may resume from an entry, which is any file but a log or TensorBoard's events.
 pub(super) fn may_be_state(path: &Path, kind: &Kind) -> bool {
+    kind.is_file_or_link() && !is_log(path)
+}
+
+/// Whether a file is a log or has TensorBoard's events.
+pub(in crate::runtime::process) fn is_log(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let is_log = path.extension().is_some_and(|extension| extension == "log")
+    path.extension().is_some_and(|extension| extension == "log")
         || name == "log.txt"
-        || name.starts_with("events.out.tfevents.");
-    kind.is_file_or_link() && !is_log
+        || name.starts_with("events.out.tfevents.")
 }
 
 impl Merge<'_> {

@@ -19,6 +19,7 @@ use super::outputs::{Record, names_of};
 use super::places::folder_of;
 use super::{SCAN_TIMEOUT, Shared, in_background};
 use crate::runtime::process::isolation;
+use crate::runtime::process::merge::written_claims::is_log;
 
 const WEIGHT_EXTENSIONS: [&str; 8] =
     [".safetensors", ".bin", ".pt", ".pth", ".pth.tar", ".ckpt", ".keras", ".h5"];
@@ -83,41 +84,62 @@ fn find(
     access_files(rights, || {
         let Some(record) = Record::read(&shared.data.logs_of(job))? else { return Ok(None) };
         let other_run = |path: &str| ledger.other_runs(job, &folder, path.as_ref()).pop();
-        let needed = needed_weights(&record.outputs, &folder, arguments);
-        if needed.iter().any(|path| other_run(path).is_none()) {
-            return Ok(None);
-        }
-
         let is_overwritten = |it: &&Output| holds_weights(it) && other_run(&it.path).is_some();
-        Ok(needed.last().and_then(|&path| {
+        let sources = sources(&record.outputs, &folder, arguments);
+        let lost = lost_weights(&sources, |it| other_run(&it.path).is_none());
+        Ok(lost.and_then(|Output { path, .. }| {
             let all = names_of(record.outputs.iter().filter(is_overwritten))?;
-            Some(Overwritten { path: path.into(), run: other_run(path)?.entry.describe_run(), all })
+            Some(Overwritten {
+                path: path.clone(),
+                run: other_run(path)?.entry.describe_run(),
+                all,
+            })
         }))
     })?
 }
 
-/// Returns the job's files of weights from which its program may continue, the newest last. Blocks.
-fn needed_weights<'a>(
+/// Returns the outputs from which the job's program may continue, the newest last. Blocks.
+fn sources<'a>(
     outputs: &'a [Output],
     folder: &Path,
     arguments: Option<&RestartArguments>,
-) -> Vec<&'a str> {
+) -> Vec<&'a Output> {
     let with_time = |output: &'a Output| {
         let modified = folder.join(&output.path).metadata().ok()?.modified().ok()?;
-        Some((modified, output.path.as_str()))
+        Some((modified, output))
     };
-    let mut weights =
-        Vec::from_iter(outputs.iter().filter(|it| holds_weights(it)).filter_map(with_time));
-    weights.sort();
-    let paths = weights.into_iter().map(|(_, path)| path);
+    let mut dated = Vec::from_iter(outputs.iter().filter_map(with_time));
+    dated.sort_by_key(|(modified, _)| *modified);
+    let all = dated.into_iter().map(|(_, output)| output).filter(|it| !is_log(it.path.as_ref()));
 
-    let Some(arguments) = arguments else { return paths.collect() };
-    let is_selected = |path: &&str| selects(arguments, folder, &folder.join(path));
-    match paths.clone().rfind(is_selected) {
-        Some(newest) => vec![newest],
-        None if arguments.patterns().next().is_some() => Vec::new(),
-        None => paths.collect(),
+    let Some(arguments) = arguments else { return all.collect() };
+    let is_selected =
+        |it: &&Output| holds_weights(it) && selects(arguments, folder, &folder.join(&it.path));
+    if let Some(newest) = all.clone().rfind(is_selected) {
+        return vec![newest];
     }
+    if arguments.patterns().next().is_some() {
+        return Vec::new();
+    }
+    let is_named = |it: &&Output| {
+        values(arguments).any(|value| folder.join(&it.path).starts_with(folder.join(value)))
+    };
+    let named = Vec::from_iter(all.clone().filter(is_named));
+    if named.is_empty() { all.collect() } else { named }
+}
+
+/// Returns the newest file of weights, if no intact source can take its place.
+///
+/// A program may keep its state in any format, but that state is about as large as its weights.
+fn lost_weights<'a>(
+    sources: &[&'a Output],
+    is_intact: impl Fn(&Output) -> bool,
+) -> Option<&'a Output> {
+    let (intact, overwritten): (Vec<_>, Vec<_>) =
+        sources.iter().copied().partition(|it| is_intact(it));
+    let newest = overwritten.into_iter().rfind(|it| holds_weights(it))?;
+    let has_replacement = intact.iter().any(|it| holds_weights(it) || it.size > newest.size / 2);
+    (!has_replacement).then_some(newest)
 }
 
 fn holds_weights(output: &Output) -> bool {
@@ -128,15 +150,59 @@ fn holds_weights(output: &Output) -> bool {
 
 /// Whether an argument names a file, or has a pattern that matches it or one of its directories.
 fn selects(arguments: &RestartArguments, folder: &Path, file: &Path) -> bool {
-    let mut values = arguments
-        .words
-        .iter()
-        .map(|word| word.split_once('=').map_or(word.as_str(), |(_, value)| value));
     let matches = |pattern: &str| {
         let mut names = file.iter().map(OsStr::to_string_lossy);
         folder.join(pattern).iter().all(|part| {
             names.next().is_some_and(|name| matches_name(&part.to_string_lossy(), &name))
         })
     };
-    values.any(|value| folder.join(value) == file) || arguments.patterns().any(matches)
+    values(arguments).any(|value| folder.join(value) == file) || arguments.patterns().any(matches)
+}
+
+/// Returns the words that may be paths.
+fn values(arguments: &RestartArguments) -> impl Iterator<Item = &str> {
+    let words = arguments.words.iter();
+    words
+        .map(|word| word.split_once('=').map_or(word.as_str(), |(_, value)| value))
+        .filter(|value| !value.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the weights that a run with these files has lost if `last/model.pt` is overwritten.
+    fn lost(files: &[(&str, u64)], argument: Option<&str>) -> Option<String> {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::create_dir(folder.path().join("last")).unwrap();
+        let write = |&(path, size): &(&str, u64)| {
+            std::fs::write(folder.path().join(path), "data").unwrap();
+            let writer = Writer::Observed;
+            let path = path.to_owned();
+            Output { path, files: None, link: None, size, modified_ns: 0, writer, is_kept: true }
+        };
+        let outputs = Vec::from_iter([("last/model.pt", 1000)].iter().chain(files).map(write));
+        let arguments = argument.map(|line| line.parse::<RestartArguments>().unwrap());
+        let sources = sources(&outputs, folder.path(), arguments.as_ref());
+        lost_weights(&sources, |it| it.path != "last/model.pt").map(|it| it.path.clone())
+    }
+
+    #[test]
+    fn weights_are_lost_unless_the_program_may_continue_from_another_file() {
+        let model = Some("last/model.pt");
+        for (files, argument, expected) in [
+            ([("log.txt", 20)], None, model),
+            ([("events.out.tfevents.1", 3000)], None, model),
+            ([("train.log", 20)], Some("--resume --log=train.log"), model),
+            ([("state.pkl", 3000)], None, None),
+            ([("adapter.pt", 20)], None, None),
+            ([("best.pt", 1000)], Some("--resume=last"), model),
+            ([("last/state.pkl", 3000)], Some("--resume=last"), None),
+            ([("last/state.pkl", 3000)], Some("--resume=last/model.pt"), model),
+            ([("state.pkl", 20)], Some("--resume=state.pkl"), None),
+        ] {
+            assert_eq!(lost(&files, argument).as_deref(), expected, "{files:?} {argument:?}");
+        }
+        assert_eq!(lost(&[("1.png", 400), ("2.png", 400)], None).as_deref(), model);
+    }
 }

@@ -132,7 +132,7 @@ impl<'a> Snapshots<'a> {
         self.folder.join(&self.relative)
     }
 
-    /// Removes the parts that killed agents have left, and returns this replica's staging directory.
+    /// Removes the parts that killed agents have left, and returns the replica's staging folder.
     fn prepare_staging(&self, task: &Task) -> io::Result<PathBuf> {
         for entry in muster_disk::entries(&self.directory())? {
             let name = entry.file_name().to_string_lossy().into_owned();
