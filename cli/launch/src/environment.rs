@@ -49,7 +49,8 @@ pub(crate) struct ResolvedEnvironment {
 pub(crate) struct Shell<'a> {
     /// The interpreter that the program may use.
     pub(crate) python: Option<&'a str>,
-    /// Whether it runs a Slurm job's script, which chooses its Python itself and may have no index.
+    /// Whether it runs a Slurm job's script. Its node may have no index, so an environment is built
+    /// only for packages that the program is known to need.
     pub(crate) is_batch_script: bool,
 }
 
@@ -85,9 +86,8 @@ pub(crate) fn find(
 
     let active = virtual_environment();
     // Conda activates `base` in every shell, so the user may never have chosen it.
-    let is_passed_over = !is_batch_script
-        && is_conda_base(&active)
-        && lacks_imported_torch(&active, flags, directory);
+    let is_passed_over = is_conda_base(&active)
+        && lacks_imported_torch(&Path::new(&active).join("bin/python"), flags, directory);
     if !active.is_empty() && !is_passed_over {
         let mut resolved = host(Path::new(&active), "the active virtual environment");
         if !flags.ray && !may_have_torch(Path::new(&active), directory) {
@@ -99,12 +99,18 @@ pub(crate) fn find(
         return resolved;
     }
 
+    let needs_packages = |python: &str| {
+        is_passed_over
+            || flags.ray
+            || directory.join(REQUIREMENTS_FILE).is_file()
+            || lacks_imported_torch(python.as_ref(), flags, directory)
+    };
     let mut resolved = match (uv::Project::containing(directory), python) {
         (Some(project), _) => {
             let resolved = host(&project.environment(), "the uv project");
             ResolvedEnvironment { project: Some(project), ..resolved }
         }
-        (None, Some(python)) if !is_batch_script || directory.join(REQUIREMENTS_FILE).is_file() => {
+        (None, Some(python)) if !is_batch_script || needs_packages(python) => {
             from_requirements(flags, python, directory, is_shared, problems)
         }
         (None, _) => as_installed(None),
@@ -120,18 +126,20 @@ fn is_conda_base(environment: &str) -> bool {
     has_value("CONDA_PREFIX", environment) && has_value("CONDA_DEFAULT_ENV", "base")
 }
 
-/// Whether the program is known to import a torch that an environment does not have.
-fn lacks_imported_torch(environment: &str, flags: &options::Program, directory: &Path) -> bool {
+/// Whether the program is known to import a torch that an interpreter does not have.
+fn lacks_imported_torch(python: &Path, flags: &options::Program, directory: &Path) -> bool {
     let command = Program::new(&flags.command, flags.module.as_deref()).command;
     if command.is_empty() {
         return false;
     }
 
-    // The `base` of micromamba has no Python, so the program would use the shell's.
-    let own = Path::new(environment).join("bin/python");
-    let mut python = Command::new(if own.exists() { own } else { "python3".into() });
-    python.args(["-c", LACKS_TORCH_SCRIPT]).args(command).current_dir(directory);
-    python.output().is_ok_and(|output| output.stdout.ends_with(b"True\n"))
+    let ask = |python: &Path| {
+        let mut python = Command::new(python);
+        python.args(["-c", LACKS_TORCH_SCRIPT]).args(&command).current_dir(directory).output()
+    };
+    // The `base` of micromamba has no Python, and many systems have only `python3`.
+    let answer = ask(python).or_else(|_| ask("python3".as_ref()));
+    answer.is_ok_and(|output| output.stdout.ends_with(b"True\n"))
 }
 
 impl ResolvedEnvironment {

@@ -37,6 +37,25 @@ fn programs_have_the_variables_of_the_script_which_are_not_stored() {
 
 #[test]
 #[ignore = "long: starts Slurm"]
+fn an_environment_is_built_only_if_the_python_of_the_script_lacks_the_imported_torch() {
+    let Some(site) = SlurmSite::start(&[]) else { return };
+    // The site has no index, so the runs that need one are not awaited.
+    let script = "echo 'import torch; print(torch.origin)' > train.py; echo pass > prepare.py
+        mkdir ~/module; echo 'origin = \"of the module\"' > ~/module/torch.py
+        python3 -m venv --without-pip ~/conda
+        muster run --verbose -- python3 prepare.py 2> plain
+        PYTHONPATH=~/module muster run -- python3 train.py
+        muster run -d --verbose -- python train.py 2> lacking
+        CONDA_PREFIX=~/conda CONDA_DEFAULT_ENV=base muster run -d --verbose train.py 2> base";
+    contains(&site.wait_for_end(&site.submit("", script)), "[worker-0] of the module\n");
+    contains(&site.read("plain"), "environment: the machine's own programs");
+    for file in ["lacking", "base"] {
+        contains(&site.read(file), "environment: based on image pytorch/pytorch");
+    }
+}
+
+#[test]
+#[ignore = "long: starts Slurm"]
 fn jobs_on_one_node_are_independent_and_a_cancelled_training_stays_stopped() {
     let Some(site) = SlurmSite::start(&["--local-locks"]) else { return };
     let submit = |tag| site.submit("-w n1 -c1", &format!("muster run -- python3 count.py {tag}"));
