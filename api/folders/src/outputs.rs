@@ -26,7 +26,7 @@ pub use listing::{JobNodes, Listing, MAX_ENTRIES_PER_NODE, Row, some_paths};
 pub use muster_outputs::in_place::{Custody, Entry};
 pub use muster_outputs::versions::Kind;
 pub use muster_outputs::{
-    Area, Output, RESTART_COPIES, Rivals, TMP_FOLDER, UserFile, UserFileKind,
+    Area, OUTSIDE_SUFFIX, Output, RESTART_COPIES, Rivals, TMP_FOLDER, UserFile, UserFileKind,
 };
 pub use scan::{CopyRecords, Found, Scan, current_time, modification_time, status_time};
 pub use serve::{RunFiles, answer, answer_for_run};

@@ -286,9 +286,19 @@ fn is_module(path: &Path) -> bool {
 }
 
 /// Reduces outputs to `limit` entries. The largest files stay, and folders stand for the others.
-pub fn summarize(mut outputs: Vec<Output>, limit: usize) -> Vec<Output> {
+pub fn summarize(outputs: Vec<Output>, limit: usize) -> Vec<Output> {
+    summarize_with_last(outputs, limit, |_| false)
+}
+
+/// Like [`summarize`], but a file for which `is_last` holds stays only if all others do.
+pub fn summarize_with_last(
+    mut outputs: Vec<Output>,
+    limit: usize,
+    is_last: impl Fn(&Output) -> bool,
+) -> Vec<Output> {
     if outputs.len() > limit {
-        outputs.sort_by_key(|it| (it.files.is_some(), std::cmp::Reverse(it.size)));
+        outputs
+            .sort_by_cached_key(|it| (it.files.is_some(), is_last(it), std::cmp::Reverse(it.size)));
         let rest = outputs.split_off(limit / 2);
         let mut groups = group(&rest, |output| match output.path.split_once('/') {
             Some(("", _)) if output.files.is_none() => {

@@ -292,6 +292,27 @@ fn a_failed_copy_is_not_called_kept_and_the_next_run_warns() {
 }
 
 #[test]
+fn many_larger_files_outside_the_project_do_not_displace_its_own() {
+    let Some(project) = project_with_link() else { return };
+    project.write("fit.sh", "echo $1 > model; for n in $(seq $2); do echo scratch > out/$n; done");
+    run(&project, "", "sh fit.sh 1 5001");
+    run(&project, "", "sh fit.sh 2 0");
+    assert_eq!(fetch(&project, "fit@1:model").unwrap(), "1\n");
+}
+
+#[test]
+fn a_newer_file_outside_the_project_does_not_displace_the_model() {
+    let Some(project) = project_with_link() else { return };
+    // The newer file would take all of the 4 GB.
+    let script = "echo $1 > model; truncate -s $2 out/scratch
+        until [ out/scratch -nt model ]; do touch out/scratch; done";
+    project.write("fit.sh", script);
+    run(&project, "", "sh fit.sh 1 4000000000");
+    run(&project, "", "sh fit.sh 2 0");
+    assert_eq!(fetch(&project, "fit@1:model").unwrap(), "1\n");
+}
+
+#[test]
 #[ignore = "verify: copies 1 GB"]
 fn a_copy_that_a_crash_has_interrupted_continues() {
     let script = "echo $1 > labels; echo $1 > big; truncate -s $2 big; [ $1 = second ]";

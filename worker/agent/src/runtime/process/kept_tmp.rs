@@ -16,7 +16,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_model::JobOrigin;
-use muster_outputs::{Class, TMP_FOLDER};
+use muster_outputs::{Class, OUTSIDE_SUFFIX, TMP_FOLDER};
 use muster_shim::kernels::{INDUCTOR_PREFIX, is_link_name};
 use muster_shim::record::Launch;
 use rustix::fs::{Mode, OFlags, open};
@@ -134,7 +134,7 @@ fn keep_all(data: &DataDirectory, launch: &Launch) -> Vec<String> {
 }
 
 fn outside_folder(replica: &str) -> String {
-    format!("{replica}-outside")
+    format!("{replica}{OUTSIDE_SUFFIX}")
 }
 
 fn project_folder(replica: &str) -> String {

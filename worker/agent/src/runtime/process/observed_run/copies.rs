@@ -23,7 +23,7 @@ use tracing::warn;
 
 use super::ledger::Ledger;
 use super::outputs::{RECORD_FILE, is_version};
-use super::places::overlap;
+use super::places::{Places, overlap};
 use super::{Run, Shared};
 use crate::runtime::process::directory::{DataDirectory, create_private};
 use crate::runtime::process::sweep::remove_directory;
@@ -79,10 +79,12 @@ impl Copying {
     }
 }
 
-/// Marks the outputs that fit within the limits, the newest first, and returns the others.
+/// Marks the outputs that fit within the limits, and returns the others. Those in the folder come
+/// first, so that scratch files elsewhere cannot displace a model, and then the newest.
 pub(super) fn choose(
     data: &DataDirectory,
     run: &Run,
+    places: &Places,
     outputs: &mut [Output],
 ) -> io::Result<Vec<Output>> {
     // The folder of the module's checkpoints has this in its name, so no other run writes there.
@@ -92,7 +94,7 @@ pub(super) fn choose(
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
-    wanted.sort_by_key(|output| Reverse(output.modified_ns));
+    wanted.sort_by_cached_key(|it| (places.is_outside(&it.path), Reverse(it.modified_ns)));
 
     let others = bytes_of_others(data, &run.job)?;
     // The copies of earlier generations are taken over or replaced.

@@ -8,7 +8,9 @@ use std::path::{Component, Path, PathBuf};
 use muster_folders::outputs::{modification_time, status_time};
 use muster_model::Generation;
 use muster_model::observation::{MAX_LISTED, Output, Writer, source_extensions};
-use muster_outputs::in_place::{FILE_CLOCK_LAG_NS, Journal, Lifetime, Modified, Rival, summarize};
+use muster_outputs::in_place::{
+    FILE_CLOCK_LAG_NS, Journal, Lifetime, Modified, Rival, summarize, summarize_with_last,
+};
 use muster_shim::record;
 use serde::{Deserialize, Serialize};
 
@@ -85,8 +87,9 @@ pub(super) fn list(
     let started_ns = if is_first { Some(run.started_ns) } else { earlier.started_ns };
     let mut listed = Listed::default();
     if run.is_observed {
-        listed = find(shared, run, journal, sources, earlier.outputs)?;
-        let not_kept = copies::choose(&shared.data, run, &mut listed.outputs)?;
+        let places = run.access(|| run.places.updated())?;
+        listed = find(shared, run, &places, journal, sources, earlier.outputs)?;
+        let not_kept = copies::choose(&shared.data, run, &places, &mut listed.outputs)?;
         listed
             .notices
             .extend(names_of(&not_kept).map(|names| not_kept_warning(&names, copies::LIMITS)));
@@ -113,25 +116,24 @@ pub(super) fn list(
 fn find(
     shared: &Shared,
     run: &Run,
+    places: &Places,
     journal: &Journal,
     sources: Option<&Sources>,
     mut earlier: Vec<Output>,
 ) -> io::Result<Listed> {
     let folder = &run.places.folder;
-    let (places, candidates) = run.access(|| {
+    let candidates = run.access(|| {
         // Otherwise this generation has deleted it.
         let exists = |it: &Output| match &it.link {
             Some(target) => is_link_to(&folder.join(&it.path), &folder.join(target)),
             None => folder.join(&it.path).exists(),
         };
         earlier.retain(|it| exists(it) || run.missing_at_start.contains(&it.path));
-        let places = run.places.updated();
         // The job can write to the record of its earlier generations.
         earlier.retain(|it| {
             it.files.is_some() || places.may_be_output(&resolve(&folder.join(&it.path)))
         });
-        let found = Candidates::find(shared, &places, journal, run.started_ns - FILE_CLOCK_LAG_NS);
-        found.map(|found| (places, found))
+        Candidates::find(shared, places, journal, run.started_ns - FILE_CLOCK_LAG_NS)
     })??;
 
     let mut outputs = BTreeMap::from_iter(earlier.into_iter().map(|it| (it.path.clone(), it)));
@@ -139,7 +141,7 @@ fn find(
         let ledger = Ledger::read(&shared.data, folder)?;
         let is_far = candidates.files.iter().any(|path| !run.places.contains(path));
         let rivals = &run.rivals(shared, &ledger, is_far);
-        let attribution = Attribution { run, places: &places, journal, sources, ledger, rivals };
+        let attribution = Attribution { run, places, journal, sources, ledger, rivals };
         run.access(|| {
             for path in &candidates.files {
                 if let Some(output) = attribution.output_at(path, &outputs) {
@@ -151,7 +153,7 @@ fn find(
 
     run.access(|| {
         for path in &candidates.links {
-            if let Some(link) = link_at(&places, path, &outputs) {
+            if let Some(link) = link_at(places, path, &outputs) {
                 // An earlier generation may have had a directory there.
                 outputs.retain(|name, _| !Path::new(name).starts_with(&link.path));
                 outputs.insert(link.path.clone(), link);
@@ -159,7 +161,8 @@ fn find(
         }
     })?;
 
-    let outputs = summarize(outputs.into_values().collect(), MAX_RECORDED);
+    let is_outside = |output: &Output| places.is_outside(&output.path);
+    let outputs = summarize_with_last(outputs.into_values().collect(), MAX_RECORDED, is_outside);
     let mut notices = Vec::new();
     if let Some(names) = names_of(outputs.iter().filter(|it| it.writer == Writer::Contested)) {
         notices.push(format!(

@@ -74,6 +74,12 @@ impl Places {
             || self.targets().any(|target| path.starts_with(target))
     }
 
+    /// Whether the output of a name is outside the folder, also if a link there leads to it.
+    pub(super) fn is_outside(&self, name: &str) -> bool {
+        let name = Path::new(name);
+        name.is_absolute() || self.links.keys().any(|link| name.starts_with(link))
+    }
+
     /// Whether a path is in the private workspace, or beside it. Those files have a listing of
     /// their own.
     pub(super) fn is_private(&self, path: &Path) -> bool {
