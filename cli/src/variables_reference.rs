@@ -161,6 +161,7 @@ const SECTIONS: [Section; 5] = [
                 "The epoch of the cluster, if the job comes from a restored backup",
             ),
             ("MUSTER_AUTO_RESUME", "`1` in a job with `--auto-resume`"),
+            ("MUSTER_RESUME_REQUEST", "In such a job: changes when a user resumes it"),
             ("MUSTER_RESTART_ARGS", "At every start but the first: the job's `--restart-args`"),
             (
                 "MUSTER_RESUME_FROM",

@@ -174,7 +174,8 @@ pub use resources::{
     GpuVendor, ResourceName, Resources, WHOLE_GPU, parse_gpu_share, show_gpu_millis,
 };
 pub use restart::{
-    AUTO_RESUME_VARIABLE, PatternScope, RestartArguments, SetAside, UnfinishedQuote, matches_name,
+    AUTO_RESUME_VARIABLE, PatternScope, REPETITION_SEPARATOR, RESUME_REQUEST_VARIABLE,
+    RestartArguments, SetAside, UnfinishedQuote, matches_name, resume_request,
 };
 pub use scheduling::{ArrayPolicy, SchedulingPolicy, TopologyRequest};
 pub use security::SecurityContext;

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use thiserror::Error;
 
+use crate::annotations::RESUME;
 use crate::gang::{GangSpec, RoleSpec};
+use crate::metadata::ObjectMeta;
 use crate::template::{EnvTemplate, Template};
 use crate::time::Timestamp;
 
@@ -18,6 +21,17 @@ const SET_ASIDE: &str = "restarts.muster.dev/set-aside";
 const PATTERN_SCOPE: &str = "restarts.muster.dev/pattern-scope";
 /// With the value 1, the observer attaches Muster's callback to Trainer and Lightning.
 pub const AUTO_RESUME_VARIABLE: &str = "MUSTER_AUTO_RESUME";
+/// Tells auto-resume when a user last asked to continue the job, and so may have edited it.
+pub const RESUME_REQUEST_VARIABLE: &str = "MUSTER_RESUME_REQUEST";
+/// In the annotation `muster.dev/resume`, it separates the user's latest request from an automatic
+/// repetition of it.
+pub const REPETITION_SEPARATOR: char = '+';
+
+/// Returns the user's latest request to continue a job, which is empty if there was none.
+pub fn resume_request(manifest: &Value) -> &str {
+    let value = manifest.annotation(RESUME).unwrap_or_default();
+    value.split_once(REPETITION_SEPARATOR).map_or(value, |(request, _)| request)
+}
 
 impl GangSpec {
     /// Whether the job asks for auto-resume, which then applies to all its roles.

@@ -22,6 +22,11 @@ pub(crate) fn is_job(kind: &str) -> bool {
     means_any_job(kind) || Resource::named(kind).first().is_some_and(|resource| resource.is_job())
 }
 
+/// Returns the kind of a manifest, if it is that of a job.
+pub(crate) fn job_kind(document: &serde_json::Value) -> Option<&str> {
+    document["kind"].as_str().filter(|kind| is_job(kind))
+}
+
 /// Whether a type on the command line names this resource.
 pub(crate) fn is_type(kind: &str, resource: &str) -> bool {
     // A resource is listed once for each of its versions.

@@ -4,7 +4,8 @@
 use muster_model::annotations::RESUME;
 use muster_model::{
     AUTO_RESUME_VARIABLE, EnvTemplate, Generation, JobOrigin, MergeOrder, ObjectMeta, PatternScope,
-    RestartPolicy, RoleSpec, SetAside, Template, Timestamp,
+    RESUME_REQUEST_VARIABLE, RestartPolicy, RoleSpec, SetAside, Template, Timestamp,
+    resume_request,
 };
 
 use crate::level::Feature;
@@ -57,8 +58,14 @@ impl State {
     pub(crate) fn adapt_to_restart(&self, job: &Job, replica: &Replica, role: &mut RoleSpec) {
         MergeOrder::set(self.merge_order(job, replica).as_ref(), &mut role.pod.annotations);
         if self.auto_resumes(job) {
-            let name = AUTO_RESUME_VARIABLE.into();
-            role.main_env.push(EnvTemplate { name, value: Template::text("1"), user_wins: false });
+            let mut set = |name: &str, text: &str| {
+                let value = Template::text(text);
+                role.main_env.push(EnvTemplate { name: name.into(), value, user_wins: false });
+            };
+            set(AUTO_RESUME_VARIABLE, "1");
+            if let Ok(manifest) = job.manifest() {
+                set(RESUME_REQUEST_VARIABLE, resume_request(&manifest));
+            }
         }
 
         if replica.index.is_some() {

@@ -41,7 +41,8 @@ _SCALABLE_SCHEDULERS = (
 class SavedRates(TypedDict):
     configured: list[list[float]]
     """For each optimizer and parameter group, the rate on which its present state is based."""
-    attempt: str
+    request: str
+    """Identifies the command with which a user has started or resumed the job."""
 
 
 class LearningRates:
@@ -59,7 +60,7 @@ class LearningRates:
             self._configured = [list(map(_configured_rate, own)) for own in groups]
 
     def save(self) -> SavedRates:
-        return SavedRates(configured=self._configured, attempt=_attempt())
+        return SavedRates(configured=self._configured, request=_request())
 
     def apply_edits(self, saved: SavedRates, optimizers: list[Any], schedulers: list[Any]) -> bool:
         """Takes the restored optimizers and schedulers. Returns whether a rate has changed."""
@@ -72,8 +73,8 @@ class LearningRates:
                 continue
             change = f"the learning rate from {_listing(old, new)} to {_listing(new, old)}"
             own = [it for it in _with_parts(schedulers) if _steers(it, optimizer)]
-            # `--resume` always begins another attempt, and a restart in place never does.
-            if self.has_searched or saved["attempt"] == _attempt():
+            # Without a new request, nobody has edited the script, so it draws its rate.
+            if self.has_searched or saved["request"] == _request():
                 self._configured[index] = old
                 support.say(f"this start would change {change}; the checkpoint's rate is kept")
             elif obstacle := _obstacle(old, new, own):
@@ -91,8 +92,9 @@ def groups_of(optimizers: Sequence[Any]) -> list[Any]:
     return [getattr(optimizer, "param_groups", []) for optimizer in optimizers]
 
 
-def _attempt() -> str:
-    return f"{os.environ['MUSTER_JOB_UID']}/{os.environ['MUSTER_ATTEMPT']}"
+def _request() -> str:
+    """A coordinator before 0.7 does not name the request."""
+    return f"{os.environ['MUSTER_JOB_UID']}/{os.environ.get('MUSTER_RESUME_REQUEST', '')}"
 
 
 def _configured_rate(group: dict[str, Any]) -> float:
@@ -123,6 +125,8 @@ def _obstacle(old: list[float], new: list[float], schedulers: list[Any]) -> str 
     for scheduler in schedulers:
         if not isinstance(scheduler, _SCALABLE_SCHEDULERS):
             return f"{type(scheduler).__name__} may restore rates of its own"
+        if getattr(scheduler, "eta_min", 0) or any(getattr(scheduler, "min_lrs", [])):
+            return f"{type(scheduler).__name__} restores its lowest rate"
     return None
 
 

@@ -45,17 +45,17 @@ class Start:
             self.scheduler.step()
         return used
 
-    def resume(self, earlier, attempt):
+    def resume(self, earlier, request):
         self.optimizer.load_state_dict(earlier.optimizer.state_dict())
         self.scheduler.load_state_dict(copy.deepcopy(earlier.scheduler.state_dict()))
-        saved = {**earlier.rates.save(), "attempt": f"job/{attempt}"}
+        saved = {**earlier.rates.save(), "request": f"job/{request}"}
         return self.rates.apply_edits(saved, [self.optimizer], [self.scheduler])
 
 
 @pytest.fixture(autouse=True)
-def second_attempt(monkeypatch, tmp_path):
+def second_request(monkeypatch, tmp_path):
     monkeypatch.setenv("MUSTER_JOB_UID", "job")
-    monkeypatch.setenv("MUSTER_ATTEMPT", "2")
+    monkeypatch.setenv("MUSTER_RESUME_REQUEST", "2")
     monkeypatch.setenv("MUSTER_SOCKET", str(tmp_path / "absent"))
     monkeypatch.setattr(support, "_notices", set())
 
@@ -65,23 +65,27 @@ def test_the_schedule_is_scaled(name):
     earlier, later, reference = (Start(SCHEDULES[name], rate) for rate in (0.1, 0.03, 0.03))
     earlier.train(3)
     reference.train(3)
-    assert later.resume(earlier, attempt=1)
+    assert later.resume(earlier, request=1)
     assert later.train(STEPS) == pytest.approx(reference.train(STEPS))
 
 
 def test_a_restart_keeps_the_rate_and_a_later_edit_is_relative_to_it():
     first, second, third = (Start(SCHEDULES["step"], rate) for rate in (0.1, 0.2, 0.03))
-    assert not second.resume(first, attempt=2)
+    assert not second.resume(first, request=2)
     assert second.optimizer.param_groups[0]["lr"] == 0.1
-    assert third.resume(second, attempt=1)
+    assert third.resume(second, request=1)
     assert third.optimizer.param_groups[0]["lr"] == 0.03
 
 
-def test_a_scheduler_with_rates_of_its_own_gets_a_warning(capsys):
-    def schedule(optimizer, rate):
-        return lr_scheduler.CyclicLR(optimizer, rate, 1)
-
+@pytest.mark.parametrize(
+    "schedule",
+    [
+        lambda optimizer, rate: lr_scheduler.CyclicLR(optimizer, rate, 1),
+        lambda optimizer, rate: lr_scheduler.CosineAnnealingLR(optimizer, 20, eta_min=rate / 2),
+    ],
+)
+def test_a_scheduler_with_rates_of_its_own_gets_a_warning(capsys, schedule):
     earlier, later = Start(schedule, 0.1), Start(schedule, 0.03)
-    assert not later.resume(earlier, attempt=1)
+    assert not later.resume(earlier, request=1)
     assert later.train(STEPS) == earlier.train(STEPS)
-    assert "from 0.1 to 0.03, because CyclicLR" in capsys.readouterr().err
+    assert f"from 0.1 to 0.03, because {type(later.scheduler).__name__}" in capsys.readouterr().err

@@ -128,7 +128,8 @@ fn a_repetition_reads_the_data_behind_a_link_that_its_run_wrote_through() {
     shell(&project, "mkdir -p ../disk/data; echo rows >../disk/data/rows; ln -s ../disk out");
     shell(&project, "muster run --no-install -- sh fit.sh; echo later | tee out/model >out/other");
 
-    let again = shell(&project, "muster run --from fit");
+    let again = shell(&project, "muster run --from fit --rm");
+    assert!(again.stderr.contains("--rm keeps fit-repeat"), "{again:#?}");
     assert!(again.stdout.ends_with("data rows\n"), "{again:#?}");
     assert!(again.stderr.contains("out has only what was there before fit@1"), "{again:#?}");
     let models = "muster cp fit-repeat:out/model own; cat own out/model";
@@ -165,6 +166,18 @@ os.rename(f"{disk}/next", f"{disk}/model")
         assert_eq!(own.stdout, format!("model\n{name}"));
     }
 
-    shell(&project, &format!("muster run --from third --name sharing --share {disk}"));
+    let kept = shell(&project, "muster run --from fit --name kept --rm").stderr;
+    assert!(kept.contains("--rm keeps kept") && !kept.contains("--rm deletes"), "{kept}");
+    let own = format!("muster cp kept:private-tmp/worker-0-outside{disk}/model ../own; cat ../own");
+    assert_eq!(shell(&project, &own).stdout, "kept");
+
+    let fetch = "muster run --from fit --name fetched --rm --fetch ../all >&2; cat ../all";
+    let fetch = format!("{fetch}/private-tmp/worker-0-outside{disk}/model");
+    assert_eq!(shell(&project, &fetch).stdout, "fetched");
+
+    shell(&project, &format!("muster run --from third --name sharing --rm --share {disk}"));
     assert_eq!(model(), "sharing");
+    for name in ["fetched", "sharing"] {
+        shell(&project, &format!("! muster get pytorchjob/{name} && muster get pytorchjob/kept"));
+    }
 }

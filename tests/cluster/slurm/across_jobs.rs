@@ -60,6 +60,32 @@ fn a_run_waits_for_mounts_and_repeats_the_runs_of_other_jobs() {
 
 #[test]
 #[ignore = "long: starts Slurm"]
+fn a_service_gets_a_copy_of_the_model_of_a_job() {
+    let Some(site) = SlurmSite::start(&[]) else { return };
+    let script = "mkdir out; echo one > out/model.pt; echo > out/labels";
+    run_job(&site, &format!("muster run --name train -- sh -c '{script}'"));
+    site.sh("printf 'def load(path): pass\\ndef predict(model, rows): pass' > api.py").ok();
+
+    for (arguments, name, file) in [
+        ("job://train/out/model.pt", "train", ""),
+        ("train:out", "train", "/model.pt"),
+        ("api.py job://train@s1/out/model.pt", "api", ""),
+    ] {
+        let manifest = site.sh(&format!("muster serve {arguments} --dry-run -o json")).ok();
+        assert_eq!(manifest.json()["metadata"]["name"], name);
+        let (_, path) = manifest.stdout.split_once("file://").unwrap();
+        let path = format!("{}{file}", path.split_once('"').unwrap().0);
+        assert!(path.contains("/copies/") && path.ends_with("/model.pt"), "{path}");
+        assert_eq!(site.sh(&format!("cat {path}")).ok().stdout, "one\n");
+    }
+
+    // No node has such a GPU, so no environment is built.
+    let serve = "muster serve job://train/out/model.pt --gpus 64 -d -o name && muster down";
+    contains(&site.sh(serve).ok().stdout, "inferenceservice/train\n");
+}
+
+#[test]
+#[ignore = "long: starts Slurm"]
 fn a_run_of_another_job_is_resumed() {
     let Some(site) = SlurmSite::start(&[]) else { return };
     for (index, option) in

@@ -22,7 +22,7 @@ use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::{Spinner, print_message, printable};
-use crate::target::is_job;
+use crate::target::{is_job, job_kind};
 
 const SWITCH: &str = "MUSTER_RECORD";
 /// How many names of files that were left out are sent.
@@ -100,7 +100,7 @@ impl Recording {
             let directory = manifest.directory.join(options.submit_dir.unwrap_or_default());
             let directory: PathBuf = directory.components().collect();
             let is_sent = manifest.folder.is_some() || options.sent_folder().is_some();
-            let is_job = job["kind"].as_str().is_some_and(is_job);
+            let is_job = job_kind(job).is_some();
             if is_job && (is_sent || names_code_in(job, &directory)) {
                 let namespace = job.namespace().unwrap_or(&global.namespace);
                 self.add(namespace, job.name(), &directory, is_sent);

@@ -15,7 +15,7 @@ use super::delete::args::Delete;
 use super::diff::{self, Diff};
 use super::get::{self, Get};
 use super::model::args::ModelCommand;
-use super::{Command, delete, explain};
+use super::{Command, delete, explain, serve};
 use crate::args::Global;
 use crate::connect::{Reconnect, connect, data_dir};
 use crate::exit::Failure;
@@ -72,7 +72,7 @@ pub(super) fn dispatch(
         }
         Command::Cp(args) => route_copy(allocations, global, args)?,
         Command::Serve(args) => {
-            refuse_serving(allocations, global, &args.model)?;
+            client(serve::copy_from_slurm_job(allocations, global, args))?;
             None
         }
         // They choose their coordinator themselves.
@@ -237,18 +237,6 @@ fn download(
     print_message(format!("the version will not record that it comes from {source}"));
     *source = copy;
     Ok(Some(directory))
-}
-
-fn refuse_serving(allocations: &Allocations, global: &Global, model: &str) -> Result<(), Failure> {
-    let mut address = model.to_owned();
-    let Some(word) = Word::address(&mut address) else { return Ok(()) };
-    if client(allocations.locate(global, Some(&word)))?.directory().is_none() {
-        return Ok(());
-    }
-    Err(Failure::usage(format!(
-        "{model} is in a Slurm job, which a service cannot read; serve a copy from `muster model \
-         add NAME {model}` or `muster cp {model}`"
-    )))
 }
 
 /// Deletes the runs that are named with their Slurm jobs. Returns whether there were any.

@@ -13,7 +13,7 @@ pub(super) mod known_names;
 mod mentions;
 mod node_files;
 mod notes;
-mod other_jobs;
+pub(super) mod other_jobs;
 mod outdated;
 mod pty;
 mod refusals;
@@ -38,12 +38,12 @@ use muster_launch::manifest::TrainingSpec;
 use muster_launch::search::SearchSpec;
 use muster_launch::threads;
 use muster_model::ErrorCode;
-use muster_model::run_record::RunRecord;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use self::args::Run;
 use self::existing::{Existing, delete_ended, job_with_name, jobs_of, replace};
+use self::repeat::Written;
 use self::resume::Source;
 use super::cp;
 use super::pipeline::{dry_run, start};
@@ -72,7 +72,7 @@ use crate::target::{Target, get_request};
 #[derive(Clone, Copy)]
 enum Origin<'r> {
     Files(Source),
-    Record(&'r RunRecord),
+    Repeated(&'r Written<'r>),
 }
 
 pub(super) async fn run(global: &Global, args: &mut Run) -> Result<ExitCode, Failure> {
@@ -176,7 +176,9 @@ async fn submit_program(
         return Ok(vec![created.finish(client, global).await]);
     };
     let request = args.workspace_request();
-    let jobs = resume::program(client, global, training, run.as_deref(), name, request).await?;
+    let cause = resume::Cause::Option;
+    let jobs =
+        resume::program(client, global, training, run.as_deref(), name, request, cause).await?;
     attach_to_resumed(client, &jobs, &attachments, recording).await?;
     Ok(jobs)
 }
@@ -350,12 +352,13 @@ async fn submit_and_follow(
         }
     }
 
+    let deletable = Box::pin(deletable(client, &jobs, args, origin)).await;
     let mut aborted = vec![None; jobs.len()];
     let inspect = async {
         for (job, aborted) in jobs.iter().zip(&mut aborted) {
             *aborted = training::last_aborted(client, job).await;
             if args.fetch.is_none() {
-                node_files::report(client, job, args.rm).await;
+                node_files::report(client, job, deletable.contains(job)).await;
             }
         }
         for (job, ended) in jobs.iter().zip(&ended) {
@@ -363,7 +366,7 @@ async fn submit_and_follow(
             match origin {
                 Origin::Files(source) if may_resume => resume::advise(client, job, source).await,
                 Origin::Files(_) => {}
-                Origin::Record(record) => repeat::check_packages(client, job, record).await,
+                Origin::Repeated(run) => repeat::check_packages(client, job, run.record).await,
             }
             if args.resume.is_some() && matches!(ended, Ended::Succeeded(_)) {
                 resume::warn_if_ignored(client, job).await;
@@ -377,26 +380,56 @@ async fn submit_and_follow(
         () = Box::pin(inspect) => {}
     }
 
-    let mut deletable = jobs.clone();
+    Box::pin(fetch_and_delete(client, &reconnect.global, &jobs, args, deletable)).await?;
+    report(&jobs, &ended, &aborted, args.output.output)?;
+    let worst = ended.iter().map(|ended| ended.exit_code(args.exit_code)).max().unwrap_or(0);
+    Ok(ExitCode::from(worst))
+}
+
+/// Returns the jobs that `--rm` deletes, provided that `--fetch` gets all their files.
+async fn deletable(
+    client: &Client,
+    jobs: &[api::Ref],
+    args: &Run,
+    origin: Origin<'_>,
+) -> Vec<api::Ref> {
+    if !args.rm {
+        return Vec::new();
+    }
+    let mut deletable = Vec::new();
+    for job in jobs {
+        let is_kept = match origin {
+            Origin::Repeated(run) if args.fetch.is_none() => {
+                run.prevents_deletion(client, job).await
+            }
+            _ => false,
+        };
+        if !is_kept {
+            deletable.push(job.clone());
+        }
+    }
+    deletable
+}
+
+/// Carries out `--fetch` and `--rm`.
+async fn fetch_and_delete(
+    client: &Client,
+    global: &Global,
+    jobs: &[api::Ref],
+    args: &Run,
+    mut deletable: Vec<api::Ref>,
+) -> Result<(), Failure> {
     if let Some(to) = &args.fetch {
-        for job in &jobs {
-            let fetch = cp::fetch(client, job, to);
-            let coverage = fetched::remember(&reconnect.global, to, fetch).await?;
-            RunHistory::of(&reconnect.global, &job.namespace, &job.name)?.note_fetch(to)?;
+        for job in jobs {
+            let coverage = fetched::remember(global, to, cp::fetch(client, job, to)).await?;
+            RunHistory::of(global, &job.namespace, &job.name)?.note_fetch(to)?;
             if args.rm && coverage != cp::Coverage::Complete {
                 node_files::report_kept(job, job, coverage);
                 deletable.retain(|other| other != job);
             }
         }
     }
-
-    if args.rm {
-        delete_all(client, &reconnect.global, &deletable).await?;
-    }
-
-    report(&jobs, &ended, &aborted, args.output.output)?;
-    let worst = ended.iter().map(|ended| ended.exit_code(args.exit_code)).max().unwrap_or(0);
-    Ok(ExitCode::from(worst))
+    delete_all(client, global, &deletable).await
 }
 
 async fn show_link(client: &Client, global: &Global, job: &api::Ref) {

@@ -32,11 +32,13 @@ use self::settings::{Changes, Stored};
 use crate::args::{Format, Global};
 use crate::cluster::nodes;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::commands::run::other_jobs;
 use crate::connect::{Reconnect, ask_briefly, connect};
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
 use crate::json::decode;
 use crate::output::{StatusBar, line, print_message, print_value, printable};
+use crate::slurm::login::Allocations;
 use crate::target::get_request;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -97,6 +99,31 @@ impl Subject {
             }
         }
     }
+}
+
+/// If the model is in a run of a Slurm job, which no service can read, replaces it with a copy.
+pub(super) async fn copy_from_slurm_job(
+    allocations: &Allocations,
+    global: &Global,
+    args: &mut Serve,
+) -> Result<(), Failure> {
+    let has_predictor = args.predictor_model.is_some();
+    let text = args.predictor_model.as_mut().unwrap_or(&mut args.model);
+    // `run` reports an invalid model.
+    let Ok(Model::Address(address)) = Model::parse(text) else { return Ok(()) };
+    let Ok(StorageUri::JobFile { job, .. } | StorageUri::Checkpoint { job, .. }) =
+        StorageUri::parse(&address)
+    else {
+        return Ok(());
+    };
+    let Some(run) = allocations.slurm_run(global, job).await? else { return Ok(()) };
+
+    let inner = address.replacen(&format!("://{job}"), &format!("://{}", run.job().name), 1);
+    *text = other_jobs::copy(&run.open(global)?, &run, &inner).await?.display().to_string();
+    if !has_predictor {
+        args.name.get_or_insert_with(|| manifest::default_name(job));
+    }
+    Ok(())
 }
 
 pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failure> {

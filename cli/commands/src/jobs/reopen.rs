@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use muster_client::{Client, GangStage, JobPhases, api};
-use muster_model::ErrorCode;
 use muster_model::annotations::RESUME;
 use muster_model::steps::REFRESH_PREFIX;
+use muster_model::{ErrorCode, REPETITION_SEPARATOR, resume_request};
 use serde_json::Value;
 
 use crate::cluster::workspace::manifests::annotate;
@@ -20,6 +20,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Turns a job's manifest into a request to run again.
 pub(crate) fn request(manifest: &mut Value) {
     annotate(manifest, RESUME, jiff::Timestamp::now().to_string());
+}
+
+/// Like [`request`], but for a job that continues without its user, who thus has not edited it.
+pub(crate) fn repeat_request(manifest: &mut Value, earlier: &Value) {
+    let request = resume_request(earlier);
+    let now = jiff::Timestamp::now();
+    annotate(manifest, RESUME, format!("{request}{REPETITION_SEPARATOR}{now}"));
 }
 
 /// Like [`request`], but the job also downloads its models and data sets again.
@@ -72,4 +79,30 @@ pub(crate) async fn confirm(
         return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
     }
     Ok(after)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_repetition_reopens_the_job_but_is_no_new_request() {
+        let submitted = json!({"metadata": {}});
+        let mut resumed = submitted.clone();
+        request(&mut resumed);
+        assert_ne!(resume_request(&resumed), resume_request(&submitted));
+
+        for first in [submitted, resumed] {
+            let mut earlier = first.clone();
+            for _ in 0..2 {
+                let mut repeated = json!({"metadata": {}});
+                repeat_request(&mut repeated, &earlier);
+                assert_ne!(repeated, earlier);
+                assert_eq!(resume_request(&repeated), resume_request(&first));
+                earlier = repeated;
+            }
+        }
+    }
 }

@@ -21,7 +21,7 @@ use crate::daemon::{Endpoint, host};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::print_message;
-use crate::target::is_job;
+use crate::target::job_kind;
 
 /// The fields by which a manifest refers to another object.
 const REFERENCES: [&str; 10] = [
@@ -137,9 +137,9 @@ impl Work<'_> {
 /// A manifest that cannot be read counts as plain, because any coordinator explains its error.
 fn has_only_plain_jobs(manifest: &Manifest) -> bool {
     let Ok(documents) = parse_documents(&manifest.bytes) else { return true };
-    documents.iter().all(|document| {
-        document.value["kind"].as_str().is_some_and(is_job) && !has_reference(&document.value)
-    })
+    documents
+        .iter()
+        .all(|document| job_kind(&document.value).is_some() && !has_reference(&document.value))
 }
 
 fn has_reference(value: &Value) -> bool {

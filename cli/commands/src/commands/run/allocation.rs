@@ -187,13 +187,14 @@ async fn continue_run(
     run: EarlierRun,
 ) -> Result<Vec<api::Ref>, Failure> {
     let request = args.workspace_request();
+    let cause = resume::Cause::Requeue;
     if run.has_checkpoint() {
         let name = args.program.name.as_deref();
-        return resume::program(client, global, training, Some(id), name, request).await;
+        return resume::program(client, global, training, Some(id), name, request, cause).await;
     }
     // Unlike `--resume`, the command also wants a run that was stopped before its first checkpoint.
     reopen::wait_until_stopped(client, &run.job).await?;
-    resume::run_again(client, global, training, run, request).await
+    resume::run_again(client, global, training, run, request, cause).await
 }
 
 /// Says what a signal before the time limit does. Slurm may send it only to the daemons.

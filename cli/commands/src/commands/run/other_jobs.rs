@@ -34,6 +34,9 @@ use crate::slurm::ledger::Ledger;
 use crate::slurm::login::{Allocations, Route, SlurmRun};
 use crate::target::Target;
 
+/// The name of the copy of a whole workspace or checkpoint.
+const WHOLE_COPY: &str = "files";
+
 struct Resolver<'a> {
     global: &'a Global,
     allocations: Allocations,
@@ -228,9 +231,13 @@ async fn fetch(client: &Client, run: &SlurmRun) -> Result<EarlierRun, Failure> {
     })
 }
 
-/// Returns a folder with a copy of what `address` names. The runs that mount the same files of an
-/// ended run share it.
-async fn copy(route: &Route, run: &SlurmRun, address: &str) -> Result<PathBuf, Failure> {
+/// Returns a copy of the file or folder that `address` names. The runs and services that read the
+/// same files of an ended run share it.
+pub(in crate::commands) async fn copy(
+    route: &Route,
+    run: &SlurmRun,
+    address: &str,
+) -> Result<PathBuf, Failure> {
     let version = match run.summary().ended_ms {
         Some(ended) => ended.to_string(),
         None => uuid::Uuid::new_v4().to_string(),
@@ -238,23 +245,28 @@ async fn copy(route: &Route, run: &SlurmRun, address: &str) -> Result<PathBuf, F
     let parent = run.copies_folder();
     let name = Digest::of(format!("{address} {version}").as_bytes()).digits();
     let folder = parent.join(&name[..16]);
-    if folder.exists() {
-        return Ok(folder);
+    let kept = folder.join(match StorageUri::parse(address) {
+        Ok(StorageUri::JobFile { path, .. } | StorageUri::Checkpoint { path, .. }) => {
+            Path::new(path).file_name().unwrap_or(WHOLE_COPY.as_ref())
+        }
+        _ => WHOLE_COPY.as_ref(),
+    });
+    if kept.exists() {
+        return Ok(kept);
     }
 
-    fs::create_dir_all(&parent)?;
+    fs::create_dir_all(&folder)?;
     let staging = tempfile::tempdir_in(&parent)?;
     let (_, copy) = Box::pin(cp::copy_one(&route.global, address.as_ref(), staging.path())).await?;
-    let copy = if Path::new(&copy).is_dir() { Path::new(&copy) } else { staging.path() };
-    match fs::rename(copy, &folder) {
+    match fs::rename(copy, &kept) {
         // Another command has been faster.
-        Err(_) if folder.exists() => {}
+        Err(_) if kept.exists() => {}
         renamed => renamed?,
     }
     print_message(format!(
         "the files of {} are copied to {}, and deleted with that run",
         run.label(),
-        folder.display()
+        kept.display()
     ));
-    Ok(folder)
+    Ok(kept)
 }

@@ -24,7 +24,7 @@ use serde_json::Value;
 
 use self::shares::Shares;
 use self::source::Source;
-use self::written::Written;
+pub(super) use self::written::Written;
 use super::args::Run;
 use super::existing::{Existing, delete_ended, job_with_name, jobs_of};
 use super::{Origin, argument_order, attachments, rerun, submit_and_follow};
@@ -120,7 +120,7 @@ pub(super) async fn run(
         Recording::of_repetition(&global.namespace, &record).attach(&client, &jobs).await;
         Ok(jobs)
     };
-    let origin = Origin::Record(&record);
+    let origin = Origin::Repeated(&written);
     Box::pin(submit_and_follow(&reconnect, &client, args, origin, submit)).await
 }
 

@@ -35,7 +35,7 @@ use crate::jobs::training::{self, Checkpoint};
 use crate::jobs::{findings, reopen};
 use crate::json::decode;
 use crate::output::print_message;
-use crate::target::is_job;
+use crate::target::job_kind;
 
 const UPDATE: ApplyOptions =
     ApplyOptions { create_only: false, update_only: true, replace: false, dry_run: false };
@@ -47,6 +47,15 @@ pub(super) enum Source {
     Manifests,
 }
 
+/// Why a run continues.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Cause {
+    /// The user has given `--resume`.
+    Option,
+    /// Slurm has started the batch script again.
+    Requeue,
+}
+
 /// Continues the run or the folder that `word` names, or else the earlier run of this program with
 /// the same arguments. `explicit_name` is the value of `--name`.
 pub(super) async fn program(
@@ -56,13 +65,14 @@ pub(super) async fn program(
     word: Option<&str>,
     explicit_name: Option<&str>,
     request: Request<'_>,
+    cause: Cause,
 ) -> Result<Vec<api::Ref>, Failure> {
     let _lock = rerun::lock_names(global).await?;
     let target = Search::new(client, global, &training).find(word.or(explicit_name)).await?;
     match target {
         ResumeTarget::Job(run) => {
             let earlier = earlier_run::prepare(client, run.job).await?;
-            run_again(client, global, training, earlier, request).await
+            run_again(client, global, training, earlier, request, cause).await
         }
         ResumeTarget::Saved(run) => Ok(vec![
             saved_run::continue_in_new_job(&run, client, global, training, explicit_name).await?,
@@ -77,6 +87,7 @@ pub(super) async fn run_again(
     mut training: TrainingSpec,
     earlier: EarlierRun,
     request: Request<'_>,
+    cause: Cause,
 ) -> Result<Vec<api::Ref>, Failure> {
     let options = JobOptions::of(&earlier.manifest);
     if let Some(directory) = options.submit_dir.filter(|path| *path != training.directory) {
@@ -114,7 +125,10 @@ pub(super) async fn run_again(
     }
 
     let mut document = training.manifest();
-    reopen::request(&mut document);
+    match cause {
+        Cause::Option => reopen::request(&mut document),
+        Cause::Requeue => reopen::repeat_request(&mut document, &earlier.manifest),
+    }
     let manifest =
         Manifest { bytes: document.to_string().into_bytes(), ..rerun::manifest(&training) };
     earlier_run::announce_change(client, &earlier, &Configuration::of(&document)).await;
@@ -209,7 +223,7 @@ pub(super) async fn manifests(
 
 fn job_of(document: &Value, global: &Global) -> Option<api::Ref> {
     Some(api::Ref {
-        kind: document["kind"].as_str().filter(|kind| is_job(kind))?.to_owned(),
+        kind: job_kind(document)?.to_owned(),
         namespace: document.namespace().unwrap_or(&global.namespace).to_owned(),
         name: document.given_name()?.to_owned(),
         ..api::Ref::default()

@@ -166,7 +166,7 @@ impl<'a> Service<'a> {
     }
 }
 
-fn default_name(title: &str) -> String {
+pub(super) fn default_name(title: &str) -> String {
     let lower = title.to_ascii_lowercase();
     let words = lower.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let mut name = words.collect::<Vec<_>>().join("-");

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use muster_client::{Client, api};
+use muster_folders::outputs::{self, Area, OUTSIDE_SUFFIX};
 use muster_folders::{Entry, EntryKind, List};
 use muster_model::observation::Output;
 use muster_model::run_record::RunRecord;
@@ -10,13 +12,15 @@ use muster_shim::originals::{ANNOTATION, Originals, Shown};
 use muster_shim::without_parent_steps;
 use serde_json::Value;
 
+use crate::commands::run::node_files::namespace_option;
 use crate::exit::Failure;
+use crate::jobs::outputs::{Known, known};
 use crate::json::decode;
 use crate::output::{print_message, printable};
 
 /// What a run has written outside its project.
-pub(super) struct Written<'r> {
-    record: &'r RunRecord,
+pub(in crate::commands::run) struct Written<'r> {
+    pub(in crate::commands::run) record: &'r RunRecord,
     /// The targets of the links that it has written through, by their paths in its code.
     links: BTreeMap<PathBuf, PathBuf>,
     pub(super) originals: Originals,
@@ -74,6 +78,33 @@ impl<'r> Written<'r> {
         self.links.keys().map(|link| self.record.left_out.seen_from_directory(link)).collect()
     }
 
+    /// Whether `--rm` must leave the repetition `job`, and says so. The program has written some
+    /// files to paths that outlast a job, but only the job has them.
+    pub(in crate::commands::run) async fn prevents_deletion(
+        &self,
+        client: &Client,
+        job: &api::Ref,
+    ) -> bool {
+        if self.originals.protected().next().is_none() {
+            return false;
+        }
+        let links = self.link_names();
+        let has = match known(client, job).await {
+            Known::Nothing => return false,
+            Known::Listed(listing) if listing.files().any(|it| is_redirected(it, &links)) => "has",
+            Known::Listed(listing) if listing.require_all_nodes().is_ok() => return false,
+            Known::Listed(_) | Known::Unknown => "may have",
+        };
+        let name = &job.name;
+        let option = namespace_option(job);
+        print_message(format!(
+            "warning: --rm keeps {name}, because it {has} the only copies of what it wrote outside \
+             its project. Copy them, then run `muster delete {option}{name}`; next time, add \
+             `--fetch DIR` or `--share PATH`"
+        ));
+        true
+    }
+
     /// Returns the code of the repetition, and its links. A link that the run has written through
     /// becomes a directory with links to what was there before, unless it is `shared`.
     pub(super) fn code(
@@ -112,6 +143,20 @@ impl<'r> Written<'r> {
         shared.retain(|(path, _)| links.iter().all(|(link, _)| !path.starts_with(link)));
         links.extend(shared);
         Ok((without_shared_paths(list, self.record, &directories)?, links))
+    }
+}
+
+/// Whether a repetition has written an output in place of a file outside its project. `links` are
+/// the [`Written::link_names`].
+fn is_redirected(output: &outputs::Output, links: &[PathBuf]) -> bool {
+    let path = &output.location.path;
+    let is_linked = |path: &Path| links.iter().any(|link| path.starts_with(link));
+    match output.location.area {
+        Area::Folder => is_linked(path),
+        Area::Parent => is_linked(&Path::new("..").join(path)),
+        Area::Tmp => {
+            path.iter().next().is_some_and(|top| top.to_string_lossy().ends_with(OUTSIDE_SUFFIX))
+        }
     }
 }
 
