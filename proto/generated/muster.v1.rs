@@ -25,6 +25,39 @@ pub struct InventoryWanted {
     /// The coordinator's own pipeline root, which may be a directory of each node.
     #[prost(string, tag = "4")]
     pub pipeline_root: ::prost::alloc::string::String,
+    /// Cleans the caches first. Since version 0.7.
+    #[prost(message, optional, tag = "5")]
+    pub clean: ::core::option::Option<CacheCleanup>,
+}
+/// Deletes the entries of a node's caches that nothing needs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CacheCleanup {
+    /// For how long an entry must have been unused.
+    #[prost(uint64, tag = "1")]
+    pub unused_ms: u64,
+    /// The digests of the folders that the cluster uses. A restored coordinator takes them back.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub folders_in_use: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+}
+/// What a clean-up has done on one machine.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CleanedCaches {
+    /// Empty for the coordinator, and in the answer of a node.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Absent if the clean-up has failed.
+    #[prost(uint64, optional, tag = "2")]
+    pub freed_bytes: ::core::option::Option<u64>,
+    /// Why it has failed.
+    #[prost(string, tag = "3")]
+    pub problem: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CleanCachesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CleanCachesReply {
+    #[prost(message, repeated, tag = "1")]
+    pub machines: ::prost::alloc::vec::Vec<CleanedCaches>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInventory {
@@ -47,6 +80,9 @@ pub struct NodeInventory {
     /// Why one of the other directories of InventoryWanted.discard could not be deleted.
     #[prost(string, tag = "7")]
     pub discard_error: ::prost::alloc::string::String,
+    /// The result of InventoryWanted.clean.
+    #[prost(message, optional, tag = "8")]
+    pub cleaned: ::core::option::Option<CleanedCaches>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InventoryItem {
@@ -63,6 +99,9 @@ pub struct InventoryItem {
     /// For logs: the part of the bytes that the copies of a run's outputs take. Since version 0.7.
     #[prost(uint64, tag = "4")]
     pub output_bytes: u64,
+    /// For a claim: the part of the bytes in .muster-replaced/originals. Since version 0.7.
+    #[prost(uint64, optional, tag = "5")]
+    pub replaced_bytes: ::core::option::Option<u64>,
 }
 /// Makes the agent fetch a directory from another one. Repeating the question reports the progress.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -116,6 +155,19 @@ pub struct ListDataReply {
     pub nodes: ::prost::alloc::vec::Vec<NodeDisk>,
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<DataItem>,
+    /// Only for callers that may list nodes, after a refresh. Since version 0.7.
+    #[prost(message, optional, tag = "3")]
+    pub coordinator: ::core::option::Option<CoordinatorDisk>,
+}
+/// What the leading member of the coordinator stores.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CoordinatorDisk {
+    /// The database with the records of the state.
+    #[prost(uint64, tag = "1")]
+    pub database_bytes: u64,
+    /// Sent folders, the code of runs and the versions of models.
+    #[prost(uint64, tag = "2")]
+    pub folder_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeDisk {
@@ -129,6 +181,21 @@ pub struct NodeDisk {
     pub capacity: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "4")]
     pub available: ::core::option::Option<u64>,
+    /// Only after a refresh. Since version 0.7.
+    #[prost(message, optional, tag = "5")]
+    pub held_jobs: ::core::option::Option<HeldJobs>,
+}
+/// The expired jobs that retention keeps until a node has said whether it has files of them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeldJobs {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    /// The first of them, as NAMESPACE/NAME.
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Otherwise the node has just returned.
+    #[prost(bool, tag = "3")]
+    pub is_node_unreachable: bool,
 }
 /// One copy of some data.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -168,6 +235,8 @@ pub struct DataItem {
     /// As in InventoryItem. Only after a refresh.
     #[prost(uint64, tag = "13")]
     pub output_bytes: u64,
+    #[prost(uint64, optional, tag = "14")]
+    pub replaced_bytes: ::core::option::Option<u64>,
 }
 /// Nested message and enum types in `DataItem`.
 pub mod data_item {
@@ -924,6 +993,31 @@ pub mod folders_client {
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Folders", "MarkRun"));
             self.inner.unary(req, path, codec).await
         }
+        /// Deletes what nothing needs from the caches of the leader and the nodes. Unimplemented before version 0.7.
+        pub async fn clean_caches(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CleanCachesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CleanCachesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Folders/CleanCaches",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Folders", "CleanCaches"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -991,6 +1085,14 @@ pub mod folders_server {
             &self,
             request: tonic::Request<super::MarkRunRequest>,
         ) -> std::result::Result<tonic::Response<super::MarkRunReply>, tonic::Status>;
+        /// Deletes what nothing needs from the caches of the leader and the nodes. Unimplemented before version 0.7.
+        async fn clean_caches(
+            &self,
+            request: tonic::Request<super::CleanCachesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CleanCachesReply>,
+            tonic::Status,
+        >;
     }
     /// Called by clients that submit jobs.
     #[derive(Debug)]
@@ -1407,6 +1509,51 @@ pub mod folders_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = MarkRunSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Folders/CleanCaches" => {
+                    #[allow(non_camel_case_types)]
+                    struct CleanCachesSvc<T: Folders>(pub Arc<T>);
+                    impl<
+                        T: Folders,
+                    > tonic::server::UnaryService<super::CleanCachesRequest>
+                    for CleanCachesSvc<T> {
+                        type Response = super::CleanCachesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CleanCachesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Folders>::clean_caches(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CleanCachesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -226,3 +226,38 @@ fn a_node_evicts_old_folders_to_stay_within_its_disk_budget() {
         "the coordinator has its own: {report:#}"
     );
 }
+
+#[test]
+fn cleaning_frees_the_folders_of_deleted_jobs_and_spares_those_of_finished_ones() {
+    let instance = Instance::up();
+    let folder = instance.data().join("project");
+    for name in ["a", "b"] {
+        let job = project(instance.data(), name).write(&folder);
+        fs::write(folder.join("work.sh"), "true").unwrap();
+        fs::write(folder.join("weights"), name.repeat(1_000_000)).unwrap();
+        instance.muster(&["run", &job.to_string_lossy()]).ok();
+    }
+    let stores = ["coordinator/folders", "agent/parts"].map(|store| instance.data().join(store));
+    let have = |name: &str| {
+        let part = muster_folders::Digest::of(name.repeat(1_000_000).as_bytes());
+        let has = |root| muster_folders::Store::open(root).unwrap().part_path(part).exists();
+        [has(&stores[0]), has(&stores[1])]
+    };
+    instance.muster(&["delete", "a"]).ok();
+    instance.muster(&["disk", "clean"]).ok();
+    assert_eq!(have("a"), [true; 2], "its job may be about to be submitted");
+
+    for marker in stores.iter().flat_map(|store| fs::read_dir(store.join("folders")).unwrap()) {
+        let marker = fs::File::open(marker.unwrap().path()).unwrap();
+        marker.set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    until("the folder of the deleted job is gone", || {
+        instance.muster(&["disk", "clean"]).ok();
+        (have("a") == [false; 2]).then_some(())
+    });
+    assert_eq!(have("b"), [true; 2]);
+
+    let listed = instance.muster(&["disk", "--cluster", "-o", "json"]).ok().json();
+    assert!(listed[0]["coordinator"]["databaseSize"].as_u64() > Some(0), "{listed:#}");
+    assert_eq!(listed[0]["heldJobs"]["count"], 0);
+}

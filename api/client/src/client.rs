@@ -440,9 +440,19 @@ impl Client {
             while let Some(chunk) = chunks.message().await? {
                 reply.nodes.extend(chunk.nodes);
                 reply.items.extend(chunk.items);
+                reply.coordinator = reply.coordinator.or(chunk.coordinator);
             }
             Ok(reply)
         })
+    }
+
+    /// Deletes what nothing needs from the caches of the coordinator and the nodes.
+    ///
+    /// # Errors
+    /// If the caller is no admin, or the coordinator is older than 0.7.
+    pub async fn clean_caches(&self) -> Result<Vec<api::CleanedCaches>, Error> {
+        let request = api::CleanCachesRequest {};
+        call!(self, folders, clean_caches, request).map(|reply| reply.machines)
     }
 
     /// Starts to move data to another node, and returns that node's name.

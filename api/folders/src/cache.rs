@@ -70,6 +70,48 @@ impl FolderCache {
         let list_size = fs::metadata(self.store.part_path(folder)).map_or(0, |file| file.len());
         Ok(list.parts().chain([(folder, list_size)]).collect())
     }
+
+    /// Deletes those of the `victims` that are still due once the store is locked, and the parts
+    /// that no other folder has.
+    fn remove(&self, victims: &HashSet<Digest>, is_due: impl Fn(Digest) -> bool) -> io::Result<()> {
+        if self.when_busy == WhenBusy::Skip && self.lock(WhenBusy::Skip)?.is_none() {
+            return Ok(());
+        }
+
+        // Lists never change, so transfers need not wait while those of thousands of runs are read.
+        let mut needed = HashSet::new();
+        let mut read = &self.folders()? - victims;
+        read.retain(|folder| {
+            let files = self.files(*folder).unwrap_or_default();
+            needed.extend(files.iter().map(|(part, _)| *part));
+            !files.is_empty()
+        });
+
+        let Some(_lock) = self.lock(self.when_busy)? else { return Ok(()) };
+        self.store.drop_copies();
+        let held = self.held()?;
+        for folder in victims.difference(&held).copied().filter(|folder| is_due(*folder)) {
+            let _ = fs::remove_file(self.store.marker_path(folder));
+        }
+
+        for folder in &self.folders()? - &read {
+            match self.files(folder) {
+                Ok(files) => needed.extend(files.into_iter().map(|(part, _)| part)),
+                // Any part may belong to this folder.
+                Err(Error::Io { source, .. }) if held.contains(&folder) => return Err(source),
+                Err(_) => {}
+            }
+        }
+
+        let needed: HashSet<PathBuf> =
+            needed.into_iter().map(|it| self.store.part_path(it)).collect();
+        for (path, _) in files_below(&self.store.root().join("parts")) {
+            if !needed.contains(&path) {
+                let _ = fs::remove_file(path);
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Cache for FolderCache {
@@ -94,44 +136,15 @@ impl Cache for FolderCache {
     }
 
     fn evict(&self, ids: &[String]) -> io::Result<()> {
-        if self.when_busy == WhenBusy::Skip && self.lock(WhenBusy::Skip)?.is_none() {
-            return Ok(());
-        }
+        self.remove(&ids.iter().filter_map(|id| id.parse().ok()).collect(), |_| true)
+    }
 
-        // Lists never change, so transfers need not wait while those of thousands of runs are read.
-        let victims: HashSet<Digest> = ids.iter().filter_map(|id| id.parse().ok()).collect();
-        let mut needed = HashSet::new();
-        let mut read = &self.folders()? - &victims;
-        read.retain(|folder| {
-            let files = self.files(*folder).unwrap_or_default();
-            needed.extend(files.iter().map(|(part, _)| *part));
-            !files.is_empty()
-        });
-
-        let Some(_lock) = self.lock(self.when_busy)? else { return Ok(()) };
-        self.store.drop_copies();
-        let held = self.held()?;
-        for folder in &victims - &held {
-            let _ = fs::remove_file(self.store.marker_path(folder));
-        }
-
-        for folder in &self.folders()? - &read {
-            match self.files(folder) {
-                Ok(files) => needed.extend(files.into_iter().map(|(part, _)| part)),
-                // Any part may belong to this folder.
-                Err(Error::Io { source, .. }) if held.contains(&folder) => return Err(source),
-                Err(_) => {}
-            }
-        }
-
-        let needed: HashSet<PathBuf> =
-            needed.into_iter().map(|it| self.store.part_path(it)).collect();
-        for (path, _) in files_below(&self.store.root().join("parts")) {
-            if !needed.contains(&path) {
-                let _ = fs::remove_file(path);
-            }
-        }
-        Ok(())
+    fn evict_unused_since(&self, time: SystemTime) -> io::Result<()> {
+        let is_unused = |folder: Digest| self.last_used(folder) < time;
+        let mut victims = &self.store.marked("folders")? - &self.held()?;
+        victims.retain(|folder| is_unused(*folder));
+        // A client may find one of them complete, and submit its job, while the lists are read.
+        if victims.is_empty() { Ok(()) } else { self.remove(&victims, is_unused) }
     }
 
     fn remove_leftovers(&self) {

@@ -181,6 +181,20 @@ impl Store {
         Ok(missing)
     }
 
+    /// Counts this moment as a use of those of the folders that are complete.
+    ///
+    /// # Errors
+    /// If a marker cannot be written.
+    pub fn mark_used(&self, folders: &HashSet<Digest>) -> io::Result<()> {
+        for folder in folders {
+            let path = self.marker_path(*folder);
+            if let Some(marker) = muster_disk::optional(&path, File::open(&path))? {
+                marker.touch(SystemTime::now())?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether a part is intact. One from before the machine started is hashed once.
     pub(crate) fn has(&self, part: Digest, size: u64) -> bool {
         let path = self.part_path(part);

@@ -361,6 +361,30 @@ fn room_is_made_of_what_was_not_used_for_longest() {
 }
 
 #[test]
+fn only_folders_that_are_old_and_not_in_use_expire() {
+    let fixture = Fixture::new();
+    fixture.write("shared.py", "print(1)");
+    let folders = ["unused", "held", "used again"].map(|text| {
+        fixture.write("train.py", text);
+        let scan = fixture.scan().unwrap();
+        fixture.send(&scan).unwrap();
+        let marker = fs::File::open(fixture.store.marker_path(scan.digest)).unwrap();
+        marker.set_modified(std::time::UNIX_EPOCH).unwrap();
+        scan.digest
+    });
+    let store = fixture.store.clone();
+    store.mark_used(&[folders[2], Digest::of(b"absent")].into()).unwrap();
+
+    let cache = FolderCache { store, in_use: [folders[1]].into(), when_busy: WhenBusy::Skip };
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1);
+    muster_disk::Cache::evict_unused_since(&cache, time).unwrap();
+
+    let is_complete = |folder| fixture.store.missing(folder).unwrap().is_empty();
+    assert_eq!(folders.map(is_complete), [false, true, true]);
+    assert!(!fixture.store.part_path(Digest::of(b"unused")).exists());
+}
+
+#[test]
 fn a_full_store_keeps_a_folder_that_is_still_arriving() {
     let fixture = Fixture::new();
     fixture.write("train.py", "print(1)");

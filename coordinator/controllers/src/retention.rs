@@ -143,6 +143,36 @@ fn possible_holders(state: &State, job: &Job, until: Timestamp) -> Option<Vec<No
     Some(nodes)
 }
 
+/// Returns the expired jobs that wait for each node to say whether it has files of them, because it
+/// is unreachable or has just returned. Jobs that stay for their known outputs are left out.
+pub fn held_jobs(state: &State, now: Timestamp) -> BTreeMap<NodeId, Vec<JobId>> {
+    let is_awaited = |phase| match phase {
+        NodePhase::Ready { since } => now < since.plus(INVENTORY_DELAY),
+        NodePhase::Unreachable { .. } => true,
+    };
+    let nodes = state.tables().nodes.iter().filter(|(_, node)| is_awaited(node.phase));
+    let awaited: BTreeSet<NodeId> = nodes.map(|(id, _)| *id).collect();
+    let mut held: BTreeMap<NodeId, Vec<JobId>> = BTreeMap::new();
+    if awaited.is_empty() {
+        return held;
+    }
+
+    for id in JobsWithCopies::default().expired(state, now) {
+        // An archived job stays unpacked for as long as the copy of the state exists.
+        let state = state.clone();
+        let Some(job) = state.job(id) else { continue };
+        if state.copies_of(&DataKey::outputs(job, Place::Shared)).next().is_some() {
+            continue;
+        }
+        let ended = state.status(id).and_then(|status| status.completed);
+        let holders = ended.and_then(|at| possible_holders(&state, job, at.plus(INVENTORY_DELAY)));
+        for node in BTreeSet::from_iter(holders.into_iter().flatten()).intersection(&awaited) {
+            held.entry(*node).or_default().push(id);
+        }
+    }
+    held
+}
+
 fn policy(state: &State) -> Retention {
     let key = Retention::key();
     // Without a readable policy, everything is kept.

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use muster_disk::{BudgetUsage, CacheUsage, Durability, FileSystem, usage, write_atomic_private};
+use muster_proto::v1 as wire;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -14,6 +15,8 @@ use crate::config::Config;
 const SETTINGS_FILE: &str = "coordinator/caches.json";
 /// The directory below the data directory for the folders that are sent with jobs.
 pub(crate) const FOLDERS_DIRECTORY: &str = "coordinator/folders";
+/// The directory below the data directory with the database of the state's records.
+const DATABASE_DIRECTORY: &str = "coordinator/records";
 /// The limit for folders, in percent of the file system.
 const FOLDERS_PERCENT: u64 = 10;
 
@@ -43,6 +46,14 @@ pub(crate) fn save_settings(config: &Config) {
     };
     if let Err(error) = save() {
         warn!(%error, "cannot save the cache settings; `muster disk` may show outdated ones");
+    }
+}
+
+/// Measures the database and the folders of the member with this data directory. Blocks.
+pub(crate) fn measure_member(data: &Path) -> wire::CoordinatorDisk {
+    wire::CoordinatorDisk {
+        database_bytes: usage(&data.join(DATABASE_DIRECTORY)),
+        folder_bytes: usage(&data.join(FOLDERS_DIRECTORY)),
     }
 }
 

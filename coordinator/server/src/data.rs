@@ -7,6 +7,7 @@ mod moves;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ pub(crate) struct DataContext {
     pub(crate) hub: Arc<Hub>,
     pub(crate) calls: Arc<AgentCalls>,
     pub(crate) pipeline_root: String,
+    /// This member's data directory.
+    pub(crate) directory: PathBuf,
 }
 
 impl DataContext {

@@ -1,6 +1,7 @@
 //! Replicates the folders that jobs need to every member, so that agents can fetch them from
 //! any leader.
 
+pub(crate) mod cleanup;
 mod eviction;
 pub(crate) mod kept_code;
 pub(crate) mod observed_code;

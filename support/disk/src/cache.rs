@@ -36,6 +36,17 @@ pub trait Cache {
     /// When the cache cannot be changed.
     fn evict(&self, ids: &[String]) -> io::Result<()>;
 
+    /// Deletes the entries that have not been used since a time.
+    ///
+    /// # Errors
+    /// When the cache cannot be read or changed.
+    fn evict_unused_since(&self, time: SystemTime) -> io::Result<()> {
+        let entries = self.entries()?.into_iter();
+        let unused = entries.filter(|entry| !entry.is_held && entry.last_used < time);
+        let ids: Vec<String> = unused.map(|entry| entry.id).collect();
+        if ids.is_empty() { Ok(()) } else { self.evict(&ids) }
+    }
+
     /// Deletes the files left by interrupted processes. This is called even while the cache is
     /// within its limit.
     fn remove_leftovers(&self) {}

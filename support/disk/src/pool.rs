@@ -150,6 +150,13 @@ mod tests {
     }
 
     #[test]
+    fn old_entries_are_evicted_unless_they_are_held() {
+        let cache = Memory::new("1! 2 3 4");
+        cache.evict_unused_since(UNIX_EPOCH + Duration::from_secs(3)).unwrap();
+        assert_eq!(cache.ids(), "1! 3 4");
+    }
+
+    #[test]
     fn a_shared_piece_counts_towards_the_entry_that_is_evicted_last() {
         let mut entries = Memory::new("3 1! 2").0.into_inner();
         assign_shared_sizes(&mut entries, |entry| {

@@ -19,7 +19,8 @@ pub use logs::{Entry, LogChunk, LogError, LogQuery, LogStream, Stamp, Stream};
 pub use muster_agent_core::{Observation, Update};
 pub(crate) use process::{
     ACCOUNTS_DIR, CLAIMS, KEPT_DIR, KERNELS_DIR, KernelCache, LIST_FILE, MERGE_REQUEST_PREFIX,
-    MODELS_DIR, ORPHANS_DIR, highest_account, moved_list, release_copy,
+    MODELS_DIR, NAME_FILE, ORIGINALS_DIR, ORPHANS_DIR, REPLACED_DIR, highest_account, moved_list,
+    release_copy,
 };
 pub use process::{Config, Error, Inheritance, ProcessRuntime, ShimCommand};
 

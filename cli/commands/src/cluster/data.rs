@@ -252,6 +252,7 @@ pub(crate) fn to_json(item: &api::DataItem) -> Value {
         "owner": text(&item.owner),
         "size": item.bytes,
         "outputsSize": item.output_bytes,
+        "replacedSize": item.replaced_bytes,
         "isOfEarlierRuns": item.is_of_earlier_runs,
         "state": state_name(item),
         "onlyCopy": item.is_only_copy,

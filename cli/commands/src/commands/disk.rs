@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod caches;
 mod change;
+mod clean;
 mod prune;
 mod report;
 mod saved_files;
@@ -29,6 +30,7 @@ pub(super) async fn run(
         Some(DiskCommand::Move(args)) => return change::relocate(global, args).await,
         Some(DiskCommand::Delete(args)) => return change::delete(global, args).await,
         Some(DiskCommand::Prune(args)) => return prune::run(global, args).await,
+        Some(DiskCommand::Clean(args)) => return clean::run(global, args.output).await,
         Some(DiskCommand::List(args)) => args,
         None => &args.list,
     };
@@ -38,7 +40,7 @@ pub(super) async fn run(
     if !asks_for_cluster && !is_workstation(global)? {
         caches::print(global, format, daemons)?;
         if matches!(format, Format::Table | Format::Wide) {
-            mention_earlier_runs(global).await;
+            mention_leftovers(global).await;
             print_message("`muster disk --cluster` shows claims, homes and logs by node and team");
         }
         return Ok(ExitCode::SUCCESS);
@@ -78,12 +80,12 @@ pub(super) async fn run(
 }
 
 /// The caches of a machine are shown also while its coordinator is down.
-async fn mention_earlier_runs(global: &Global) {
+async fn mention_leftovers(global: &Global) {
     const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
     let Ok(client) = connect(global) else { return };
     let request = api::ListDataRequest { refresh: true, ..api::ListDataRequest::default() };
     if let Ok(Ok(listing)) = tokio::time::timeout(LISTING_TIMEOUT, client.data(request)).await {
-        report::mention_earlier_runs(&listing);
+        report::mention_leftovers(&listing);
     }
 }
 

@@ -6,6 +6,7 @@ const RECORDED: &[&str] = &[
     "Agents/ExecInPeer",
     "Agents/GetParentFolder",
     "Agents/RelayDataSet",
+    "Folders/CleanCaches",
     "Folders/MarkRun",
     "Folders/RecordCode",
     "Folders/SendFolder",

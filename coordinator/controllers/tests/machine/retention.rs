@@ -1,6 +1,6 @@
 //! Archiving, and deletion by the RetentionPolicy.
 
-use muster_controllers::{Answer, JobsWithCopies, Manager, Runs};
+use muster_controllers::{Answer, JobsWithCopies, Manager, Runs, held_jobs};
 use muster_kinds::pipelines::{RESULTS, RUNS};
 use muster_kinds::retention::Retention;
 use muster_model::annotations::FOLDER;
@@ -138,10 +138,18 @@ fn a_job_waits_for_an_inventory_of_its_unreachable_node() {
     member.apply(&Retention::key(), &json!({"jobs": "1h"}));
     wait_days(&mut member, 10);
     assert!(member.state.job(job).is_some());
+    let held = |member: &Member| {
+        let now = member.state.meta().now.plus(Millis(10 * DAY));
+        Vec::from_iter(held_jobs(&member.state, now).into_values())
+    };
+    assert_eq!(held(&member), [[job]]);
 
     Node::register(&mut member);
     member.clock_offset += 60_000;
     member.settle();
+    let now = member.state.meta().now;
+    assert_eq!(Vec::from_iter(held_jobs(&member.state, now).into_values()), [[job]]);
+    assert!(held(&member).is_empty());
     assert!(member.state.job(job).is_some(), "the node may not have sent an inventory yet");
 
     wait_days(&mut member, 1);

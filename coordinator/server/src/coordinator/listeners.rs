@@ -67,6 +67,7 @@ pub(super) struct Apis {
     /// The certificate of the HTTP listener.
     pub(super) https: Identity,
     pub(super) folders: FolderStore,
+    pub(super) evictor: Evictor,
     pub(super) arrivals: Arrivals,
     pub(super) tunnels: Tunnels,
     pub(super) gateway: GatewayParts,
@@ -89,6 +90,7 @@ impl Coordinator {
             rest,
             https,
             folders,
+            evictor,
             arrivals,
             tunnels,
             gateway,
@@ -128,7 +130,6 @@ impl Coordinator {
         };
 
         let parts = FolderPartsServer::new(blobs.clone()).max_decoding_message_size(limit);
-        let evictor = Evictor::new(started.driver.clone(), folders.clone());
         let models = ModelsApi::new(rest.context.clone(), folders.clone(), evictor.clone());
         let models = ModelsServer::new(models);
         let folders = FoldersServer::new(FoldersApi::new(native.clone(), folders, evictor));

@@ -107,6 +107,7 @@ struct Shared {
     tunnels: Tunnels,
     feed: Arc<Feed>,
     folders: FolderStore,
+    evictor: folders::Evictor,
     arrivals: Arrivals,
 }
 
@@ -347,6 +348,7 @@ impl Coordinator {
             calls,
             tunnels,
             feed,
+            evictor: folders::Evictor::new(member.driver.clone(), folders.clone()),
             folders,
             arrivals,
         };
@@ -396,7 +398,9 @@ impl Coordinator {
 
         let data = self.data_context(member, calls);
         tasks.spawn(DATA_TASK, run_with_driver(keep_records(data.clone())));
-        tasks.spawn(DATA_TASK, run_with_driver(run_moves(data)));
+        tasks.spawn(DATA_TASK, run_with_driver(run_moves(data.clone())));
+        let cleanup = folders::cleanup::run(shared.evictor.clone(), data);
+        tasks.spawn(FOLDERS_TASK, run_with_driver(cleanup));
 
         let expire = retention::expire_jobs_without_outputs(driver.clone(), Arc::clone(calls));
         tasks.spawn(RETENTION_TASK, run_with_driver(expire));
@@ -448,6 +452,7 @@ impl Coordinator {
             hub: Arc::clone(&member.hub),
             calls: Arc::clone(calls),
             pipeline_root: self.config.pipeline_root(),
+            directory: self.config.data.clone(),
         }
     }
 
@@ -525,6 +530,7 @@ impl Coordinator {
             tunnels,
             feed,
             folders,
+            evictor,
             arrivals,
         } = shared;
 
@@ -618,6 +624,18 @@ impl Coordinator {
         };
 
         let https = https.identity().clone();
-        Apis { native, sessions, peers, http, rest, https, folders, arrivals, tunnels, gateway }
+        Apis {
+            native,
+            sessions,
+            peers,
+            http,
+            rest,
+            https,
+            folders,
+            evictor,
+            arrivals,
+            tunnels,
+            gateway,
+        }
     }
 }

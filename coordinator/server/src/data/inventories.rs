@@ -33,8 +33,8 @@ pub(crate) enum Purpose {
 }
 
 /// Takes the inventories of nodes and records the changes. `state` must be from before this call.
-/// Returns the answers. Their only items are the sizes of the copies of outputs, under the names of
-/// the records that include those.
+/// Returns the answers. Their only items are the sizes of the copies of outputs and of replaced
+/// files, under the names of the records that include those.
 pub(crate) async fn take_inventories(
     context: &DataContext,
     state: Arc<State>,
@@ -111,15 +111,13 @@ fn commands(
     let mut updates = records.obsolete();
     for (node, answer) in answers.iter_mut() {
         let mut items =
-            Items { state, teams: &teams, found: BTreeMap::new(), output_bytes: BTreeMap::new() };
+            Items { state, teams: &teams, found: BTreeMap::new(), parts: BTreeMap::new() };
         for item in std::mem::take(&mut answer.items) {
             items.add(item, *node, is_exact);
         }
-        answer.items.extend(items.output_bytes.iter().map(|(key, bytes)| wire::InventoryItem {
-            data: Some(wire_name(key)),
-            output_bytes: *bytes,
-            ..wire::InventoryItem::default()
-        }));
+        for (key, parts) in items.parts {
+            answer.items.push(wire::InventoryItem { data: Some(wire_name(&key)), ..parts });
+        }
         // Otherwise the data sets would count twice.
         if items.found.keys().any(|key| key.kind == DataKind::DataSet) {
             items.found.retain(|key, _| key.kind != DataKind::Cache || key.name != KEPT_DATA_SETS);
@@ -176,8 +174,8 @@ struct Items<'s> {
     /// The namespace of each Unix id.
     teams: &'s BTreeMap<String, &'s String>,
     found: BTreeMap<DataKey, FoundData>,
-    /// What the copies of outputs take among the logs.
-    output_bytes: BTreeMap<DataKey, u64>,
+    /// What the copies of outputs take among the logs, and replaced files in claims.
+    parts: BTreeMap<DataKey, wire::InventoryItem>,
 }
 
 impl Items<'_> {
@@ -221,8 +219,10 @@ impl Items<'_> {
         if is_unconfirmed && self.state.tables().data.get(&key).is_none() {
             return;
         }
-        if item.output_bytes > 0 {
-            *self.output_bytes.entry(key.clone()).or_default() += item.output_bytes;
+        if item.output_bytes > 0 || item.replaced_bytes.is_some() {
+            let parts = self.parts.entry(key.clone()).or_default();
+            parts.output_bytes += item.output_bytes;
+            parts.replaced_bytes = item.replaced_bytes;
         }
         match self.found.entry(key) {
             Entry::Vacant(entry) => {

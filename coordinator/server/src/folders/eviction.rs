@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
 
 use muster_disk::Cache as _;
 use muster_driver::{Driver, DriverError};
@@ -11,6 +12,7 @@ use muster_folders::{Digest, FolderCache, Store, WhenBusy};
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::task::spawn_blocking;
 
+use super::cleanup::named;
 use super::in_use;
 use super::kept_code::KeptCode;
 use crate::caches::folders_limit;
@@ -28,7 +30,7 @@ pub(crate) enum EvictionError {
     Disk(#[from] io::Error),
 }
 
-/// Keeps the leader's store within its limit.
+/// Keeps a member's store within its limits.
 #[derive(Debug, Clone)]
 pub(crate) struct Evictor {
     driver: Driver,
@@ -78,10 +80,30 @@ impl Evictor {
         });
         Ok(shrinking.await.map_err(io::Error::other)??)
     }
+
+    /// Evicts the folders that nothing names and that have been unused for `age`, and returns the
+    /// bytes that this frees.
+    pub(super) async fn clean(&self, age: Duration) -> Result<u64, EvictionError> {
+        let turn = Arc::clone(&self.turn).write_owned().await;
+        // A follower that is behind fetches again what turns out to be in use.
+        let leads = self.driver.role().leads;
+        let state = if leads { self.driver.snapshot().await? } else { self.driver.applied() };
+        let store = self.store.clone();
+        let unused_since = SystemTime::now() - age;
+        let expiring = spawn_blocking(move || {
+            let _turn = turn;
+            store.mark_used(&in_use(&state))?;
+            let cache = FolderCache { store, in_use: named(&state), when_busy: WhenBusy::Skip };
+            let before = cache.usage();
+            cache.evict_unused_since(unused_since)?;
+            io::Result::Ok(before.saturating_sub(cache.usage()))
+        });
+        Ok(expiring.await.map_err(io::Error::other)??)
+    }
 }
 
 /// Deletes those of the `versions` that are no longer in use, and returns the ones that remain. A
-/// follower's state may be behind, so it deletes only what it has seen in use. Blocks.
+/// follower's state may be behind, so only what it has seen in use goes at once. Blocks.
 pub(super) fn evict_removed(
     cache: &FolderCache,
     mut versions: HashSet<Digest>,

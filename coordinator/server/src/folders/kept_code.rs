@@ -87,7 +87,7 @@ impl CodeCopier {
     }
 
     /// Tries once to fetch the code of runs that are new or have changed, the newest first. Only a
-    /// leader evicts, so a follower with a full store fetches none.
+    /// leader evicts to make room, so a follower with a full store fetches none.
     pub(super) async fn copy(
         &mut self,
         state: Arc<State>,

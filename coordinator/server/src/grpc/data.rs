@@ -1,11 +1,13 @@
 //! The calls that list, move and delete the data on nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use muster_apiserver::{Caller, audit, status_of};
-use muster_driver::DriverError;
+use muster_controllers::held_jobs;
+use muster_driver::{Clock, DriverError};
 use muster_model::data::{DataKind, DataRefusal};
-use muster_model::{AccessRole, Namespace, NodeId, Reason, ResourceName};
+use muster_model::{AccessRole, JobId, Namespace, NodeId, Reason, ResourceName};
 use muster_proto::v1 as wire;
 use muster_proto::v1::data_item::State as ItemState;
 use muster_state::{
@@ -16,10 +18,13 @@ use tonic::Status;
 use super::api::ApiContext;
 use super::apply;
 use super::objects::ObjectType;
+use crate::caches::measure_member;
 use crate::data::{Purpose, take_inventories, wire_name};
 
 /// The number of items in one message.
 const CHUNK_LENGTH: usize = 2000;
+/// How many of the jobs that wait for a node are named.
+const MAX_HELD_NAMES: usize = 20;
 
 pub(super) type Replies =
     tokio_stream::Iter<std::vec::IntoIter<Result<wire::ListDataReply, Status>>>;
@@ -37,7 +42,7 @@ pub(super) async fn list(
     }
     let answers =
         if request.refresh { Some(refresh(context, &request.nodes).await?) } else { None };
-    let listing = Listing { caller, request, answers };
+    let listing = Listing { caller, request, answers, directory: context.data.directory.clone() };
     let replies = context.render(move |state| listing.replies(state)).await?;
     Ok(tokio_stream::iter(replies.into_iter().map(Ok).collect::<Vec<_>>()))
 }
@@ -62,44 +67,80 @@ struct Listing {
     caller: Caller,
     request: wire::ListDataRequest,
     answers: Option<Answers>,
+    /// This member's data directory.
+    directory: PathBuf,
 }
 
 impl Listing {
     fn replies(&self, state: &State) -> Vec<wire::ListDataReply> {
-        let wire::ListDataRequest { namespace, nodes, .. } = &self.request;
+        let wire::ListDataRequest { nodes, refresh, .. } = &self.request;
         let has_node = |name: &str| nodes.is_empty() || nodes.iter().any(|node| node == name);
-        let records = state.tables().data.iter().filter(|(key, record)| {
-            (namespace.is_empty() || *namespace == key.namespace)
-                && has_node(&record.node)
-                && self.caller.views(&key.namespace)
-        });
-        let items = records.map(|(key, record)| wire::DataItem {
-            output_bytes: self.output_bytes(key),
-            ..item(state, key, record)
+        let records = state
+            .tables()
+            .data
+            .iter()
+            .filter(|(key, record)| self.shows(&key.namespace) && has_node(&record.node));
+        let items = records.map(|(key, record)| {
+            let parts = self.parts(state, key);
+            wire::DataItem {
+                output_bytes: parts.map_or(0, |parts| parts.output_bytes),
+                replaced_bytes: parts.and_then(|parts| parts.replaced_bytes),
+                ..item(state, key, record)
+            }
         });
         let items = Vec::from_iter(items);
 
         let sees_nodes = ObjectType::named("nodes")
             .is_ok_and(|nodes| nodes.authorize(&self.caller, "list", "", None).is_ok());
         let with_items: BTreeSet<&str> = items.iter().map(|item| item.node.as_str()).collect();
-        let nodes = state.tables().nodes.iter().filter(|(_, node)| {
-            has_node(node.name.as_str()) && (sees_nodes || with_items.contains(node.name.as_str()))
-        });
-        let nodes = nodes.map(|(id, node)| self.disk(*id, node, sees_nodes)).collect();
+        let held = refresh.then(|| held_jobs(state, Clock.now()));
+        let mut nodes = Vec::new();
+        for (id, node) in state.tables().nodes.iter() {
+            let name = node.name.as_str();
+            let held_jobs = held.as_ref().map(|held| self.held(state, node, held.get(id)));
+            let holds_jobs = held_jobs.as_ref().is_some_and(|held| held.count > 0);
+            if has_node(name) && (sees_nodes || holds_jobs || with_items.contains(name)) {
+                nodes.push(wire::NodeDisk { held_jobs, ..self.disk(*id, node, sees_nodes) });
+            }
+        }
+        let coordinator = (sees_nodes && *refresh).then(|| measure_member(&self.directory));
 
-        let mut replies = vec![wire::ListDataReply { nodes, items: Vec::new() }];
+        let mut replies = vec![wire::ListDataReply { nodes, items: Vec::new(), coordinator }];
         for chunk in items.chunks(CHUNK_LENGTH) {
-            replies.push(wire::ListDataReply { nodes: Vec::new(), items: chunk.to_vec() });
+            replies.push(wire::ListDataReply { items: chunk.to_vec(), ..Default::default() });
         }
         replies
     }
 
-    /// Returns what the copies of outputs take in a record, as its node has just reported.
-    fn output_bytes(&self, key: &DataKey) -> u64 {
-        let (Place::Node(node), Some(answers)) = (key.place, &self.answers) else { return 0 };
+    fn shows(&self, namespace: &str) -> bool {
+        let wanted = &self.request.namespace;
+        (wanted.is_empty() || wanted == namespace) && self.caller.views(namespace)
+    }
+
+    /// Returns the sizes of the parts of a record, as its node has just reported them.
+    fn parts(&self, state: &State, key: &DataKey) -> Option<&wire::InventoryItem> {
+        let answers = self.answers.as_ref()?;
+        let answer = match key.place {
+            Place::Node(node) => answers.get(&node)?,
+            Place::Shared => {
+                let mut listing = answers.iter().filter(|(_, answer)| answer.lists_claims);
+                listing.find(|(node, _)| state.shares_claims(**node))?.1
+            }
+        };
         let name = Some(wire_name(key));
-        let items = answers.get(&node).into_iter().flat_map(|answer| &answer.items);
-        items.filter(|item| item.data == name).map(|item| item.output_bytes).sum()
+        answer.items.iter().find(|item| item.data == name)
+    }
+
+    /// Describes those of the jobs that wait for a node which the caller may see.
+    fn held(&self, state: &State, node: &Node, jobs: Option<&Vec<JobId>>) -> wire::HeldJobs {
+        let keys = jobs.into_iter().flatten().filter_map(|id| state.job_key(*id));
+        let keys = Vec::from_iter(keys.filter(|key| self.shows(key.namespace.as_str())));
+        let first = keys.iter().take(MAX_HELD_NAMES);
+        wire::HeldJobs {
+            count: keys.len() as u64,
+            names: first.map(|key| format!("{}/{}", key.namespace, key.name)).collect(),
+            is_node_unreachable: !node.phase.is_ready(),
+        }
     }
 
     fn disk(&self, id: NodeId, node: &Node, shows_size: bool) -> wire::NodeDisk {
@@ -116,6 +157,7 @@ impl Listing {
             problem: problem.into(),
             capacity: answer.map(|answer| answer.capacity),
             available: answer.map(|answer| answer.available),
+            held_jobs: None,
         }
     }
 }
@@ -167,6 +209,7 @@ fn item(state: &State, key: &DataKey, record: &DataRecord) -> wire::DataItem {
         owner: record.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
         bytes: record.bytes,
         output_bytes: 0,
+        replaced_bytes: None,
         state: item_state.into(),
         is_only_copy,
         is_of_earlier_runs,

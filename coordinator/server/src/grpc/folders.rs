@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::api::ApiContext;
 use super::apply::namespace;
 use super::run_records;
-use crate::folders::{EvictionError, Evictor};
+use crate::folders::{EvictionError, Evictor, cleanup};
 
 /// Timeout for looking up a file on the nodes.
 const FILE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -108,6 +108,16 @@ impl Folders for FoldersApi {
         super::run_marks::change(&self.context, &caller, request.into_inner())
             .await
             .map(Response::new)
+    }
+
+    async fn clean_caches(
+        &self,
+        request: Request<wire::CleanCachesRequest>,
+    ) -> Result<Response<wire::CleanCachesReply>, Status> {
+        caller(&request)?.require(AccessRole::Admin, None, "clean the caches")?;
+        let cleaning = cleanup::clean_all(&self.evictor, &self.context.data, cleanup::MIN_AGE);
+        let machines = cleaning.await.map_err(|error| status_of(&error))?;
+        Ok(Response::new(wire::CleanCachesReply { machines }))
     }
 
     async fn find_file(

@@ -1,9 +1,10 @@
 //! The node's caches and their disk budget.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use muster_blobs::Digest;
 use muster_disk::{
@@ -135,6 +136,34 @@ impl NodeCaches {
                 warn!(%error, "cannot keep the caches within the disk budget");
             }
         }
+    }
+
+    /// Evicts what has not been used since a time, other than the `folders`, and returns the bytes
+    /// that this frees. Blocks.
+    ///
+    /// Environments, images and downloaded models stay, because a node may be unable to get them
+    /// again, and a suspended job needs the very download with which it started.
+    pub(super) fn clean(
+        &self,
+        unused_since: SystemTime,
+        folders: HashSet<Digest>,
+    ) -> io::Result<u64> {
+        let kinds = [CacheKind::DataSets, CacheKind::Kernels];
+        let mut caches = Vec::from_iter(kinds.into_iter().filter_map(|kind| self.open(kind, None)));
+        let store = self.folder_store()?;
+        caches.push(Box::new(FolderCache { store, in_use: folders, when_busy: WhenBusy::Skip }));
+
+        let mut freed = 0;
+        for cache in caches {
+            let before = cache.usage();
+            cache.evict_unused_since(unused_since)?;
+            freed += before.saturating_sub(cache.usage());
+        }
+        Ok(freed)
+    }
+
+    pub(super) fn folder_store(&self) -> io::Result<muster_folders::Store> {
+        muster_folders::Store::open(&self.path(CacheKind::Folders)).map_err(io::Error::other)
     }
 
     /// Measures the caches. Blocks.

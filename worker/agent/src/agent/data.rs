@@ -4,6 +4,7 @@
 //! Jobs can write to the directory of their namespace's claims, and the agent may be root. So what
 //! is inside is only opened or renamed relative to that directory, without following a link.
 
+mod cleanup;
 mod inventory;
 mod merge;
 mod sizes;

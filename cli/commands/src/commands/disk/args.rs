@@ -45,6 +45,8 @@ pub(crate) enum DiskCommand {
     Delete(Delete),
     /// Delete earlier runs, such as train@1, with their logs and curves. Current jobs stay.
     Prune(Prune),
+    /// Delete the cached folders, data sets and kernels that nothing needs. Jobs stay.
+    Clean(Output),
 }
 
 /// `muster disk prune`

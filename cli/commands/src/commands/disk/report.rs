@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::args::Format;
 use crate::cluster::data::{self, State};
 use crate::exit::Failure;
-use crate::output::{TextTable, line, print_message, print_rows, print_value};
+use crate::output::{TextTable, counted, line, print_message, print_rows, print_value};
 
 /// The columns of sizes, and the kinds of data that each of them sums.
 const COLUMNS: [(&str, &[DataKind]); 9] = [
@@ -38,7 +38,7 @@ pub(super) fn print(listing: &api::ListDataReply, format: Format) -> Result<(), 
     }
 
     if matches!(format, Format::Table | Format::Wide) {
-        mention_earlier_runs(listing);
+        mention_leftovers(listing);
     }
     for node in listing.nodes.iter().filter(|node| !node.problem.is_empty()) {
         print_message(format!(
@@ -58,12 +58,60 @@ pub(super) fn print(listing: &api::ListDataReply, format: Format) -> Result<(), 
     Ok(())
 }
 
-pub(super) fn mention_earlier_runs(listing: &api::ListDataReply) {
+/// Says what accumulates besides the present jobs' data, and how to free it.
+pub(super) fn mention_leftovers(listing: &api::ListDataReply) {
+    for message in leftovers(listing) {
+        print_message(message);
+    }
+}
+
+fn leftovers(listing: &api::ListDataReply) -> Vec<String> {
+    let mut messages = Vec::new();
     let items: Vec<_> = listing.items.iter().filter(|item| item.is_of_earlier_runs).collect();
     if !items.is_empty() {
         let size = sum(&items);
-        print_message(format!("earlier runs take {size}; `muster disk prune` deletes them"));
+        messages.push(format!("earlier runs take {size}; `muster disk prune` deletes them"));
     }
+    messages.extend(listing.nodes.iter().filter_map(held_jobs));
+
+    let sizes = listing.items.iter().filter_map(|item| Some((item.replaced_bytes?, item)));
+    let bytes: u64 = sizes.clone().map(|(bytes, _)| bytes).sum();
+    if let Some((1.., largest)) = sizes.max_by_key(|(bytes, _)| *bytes) {
+        messages.push(format!(
+            "files that restarts have replaced take {} in .muster-replaced/originals, most of all \
+             in {}; they stay until you delete that folder",
+            human_size(bytes),
+            data::describe(largest)
+        ));
+    }
+
+    if let Some(coordinator) = &listing.coordinator {
+        messages.push(format!(
+            "the coordinator's database takes {}, and its folders {}; `muster disk clean` frees \
+             unused caches",
+            human_size(coordinator.database_bytes),
+            human_size(coordinator.folder_bytes)
+        ));
+    }
+    messages
+}
+
+fn held_jobs(node: &api::NodeDisk) -> Option<String> {
+    let held = node.held_jobs.as_ref()?;
+    let first = held.names.first()?;
+    let name = &node.name;
+    let remedy = if held.is_node_unreachable {
+        format!(
+            "is unreachable; bring it back, remove it with `muster nodes remove {name}`, or use \
+             `muster delete`"
+        )
+    } else {
+        "has just returned; this takes up to five minutes".to_owned()
+    };
+    Some(format!(
+        "retention keeps {}, such as {first}, until it can ask node {name}, which {remedy}",
+        counted(held.count as usize, "expired job")
+    ))
 }
 
 /// One row for each node and team.
@@ -160,6 +208,9 @@ fn status(item: &api::DataItem) -> String {
     if item.output_bytes > 0 {
         words.push(format!("{} are copies of outputs", human_size(item.output_bytes)));
     }
+    if let Some(bytes @ 1..) = item.replaced_bytes {
+        words.push(format!("{} in .muster-replaced/originals", human_size(bytes)));
+    }
     words.join(", ")
 }
 
@@ -175,6 +226,10 @@ fn to_json(listing: &api::ListDataReply) -> Value {
         places.entry(&item.node).or_default().push(item);
     }
 
+    // Scripts expect only places of data in the list, so each of them has this field.
+    let coordinator = listing
+        .coordinator
+        .map(|disk| json!({"databaseSize": disk.database_bytes, "foldersSize": disk.folder_bytes}));
     let place = |(name, items): (&str, Vec<&api::DataItem>)| {
         let node = listing.nodes.iter().find(|node| node.name == name);
         let present = items.iter().filter(|item| item.state() != State::Missing);
@@ -189,6 +244,7 @@ fn to_json(listing: &api::ListDataReply) -> Value {
             caches.insert(KEPT_DATA_SETS, Some(bytes));
         }
         let caches = caches.iter().map(|(name, size)| json!({"name": name, "size": size}));
+        let held = node.and_then(|node| node.held_jobs.as_ref());
         json!({
             "node": (!name.is_empty()).then_some(name),
             "problem": node.map(|node| &node.problem).filter(|problem| !problem.is_empty()),
@@ -198,6 +254,8 @@ fn to_json(listing: &api::ListDataReply) -> Value {
             "size": size,
             "caches": caches.collect::<Value>(),
             "data": others.into_iter().map(data::to_json).collect::<Value>(),
+            "heldJobs": held.map(|held| json!({"count": held.count, "names": held.names})),
+            "coordinator": coordinator,
         })
     };
     places.into_iter().map(place).collect()
@@ -223,5 +281,34 @@ mod tests {
         assert_eq!(sum(&[&unmeasured]), "unknown");
         assert_eq!(sum(&[&present, &unmeasured]), "> 2.0 kB");
         assert_eq!(sum(&[&present, &present, &missing]), "4.0 kB");
+    }
+
+    #[test]
+    fn leftovers_are_named_and_those_that_an_older_cluster_does_not_report_are_unknown() {
+        let mut listing = api::ListDataReply {
+            nodes: vec![api::NodeDisk { name: "gpu-3".into(), ..Default::default() }],
+            items: vec![api::DataItem { node: "gpu-3".into(), ..Default::default() }],
+            coordinator: None,
+        };
+        assert!(leftovers(&listing).is_empty());
+        let json = to_json(&listing).to_string();
+        for field in ["heldJobs", "coordinator", "replacedSize"] {
+            assert!(json.contains(&format!("\"{field}\":null")), "{json}");
+        }
+
+        let names = vec!["vision/fit".into()];
+        listing.nodes[0].held_jobs =
+            Some(api::HeldJobs { count: 2, names, is_node_unreachable: true });
+        listing.items[0].replaced_bytes = Some(3_000);
+        listing.coordinator = Some(api::CoordinatorDisk { database_bytes: 4_000, folder_bytes: 0 });
+        let text = leftovers(&listing).join("\n");
+        for part in [
+            "2 expired jobs, such as vision/fit",
+            "`muster nodes remove gpu-3`",
+            "3.0 kB in .muster-replaced/originals",
+            "database takes 4.0 kB",
+        ] {
+            assert!(text.contains(part), "{text}");
+        }
     }
 }

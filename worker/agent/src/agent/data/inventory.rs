@@ -53,6 +53,7 @@ impl NodeData {
         let layout = &self.layout;
         let mut inventory = wire::NodeInventory::default();
         self.discard_all(&wanted.discard, &mut inventory);
+        inventory.cleaned = wanted.clean.as_ref().map(|request| self.clean(request));
         inventory.volume = volume_id(&layout.claims).unwrap_or_default();
 
         let claims = if wanted.skip_claims { None } else { list_claims(&layout.claims).ok() };
@@ -75,9 +76,11 @@ impl NodeData {
         for directory in directories {
             let (kind, bytes) = self.sizes.get(&directory);
             let output_bytes = self.sizes.output_bytes(&directory);
+            let replaced_bytes = self.sizes.replaced_bytes(&directory);
             let Directory { namespace, name, group, .. } = directory;
             let data = Some(wire::DataName { kind: kind.to_string(), namespace, name });
-            inventory.items.push(wire::InventoryItem { data, bytes, group, output_bytes });
+            let item = wire::InventoryItem { data, bytes, group, output_bytes, replaced_bytes };
+            inventory.items.push(item);
         }
         for (name, bytes) in self.sizes.caches() {
             let kind = DataKind::Cache.to_string();

@@ -16,6 +16,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::inventory::Directory;
 use super::{Layout, NodeData};
+use crate::runtime::{ORIGINALS_DIR, REPLACED_DIR};
 
 /// After measuring everything, the agent rests for this many times as long as that took.
 const REST_FACTOR: u32 = 20;
@@ -56,6 +57,8 @@ struct Size {
     bytes: u64,
     /// The part of `bytes` that the copies of a run's outputs take among its logs.
     output_bytes: u64,
+    /// The part of a claim's `bytes` that the originals of replaced files take.
+    replaced_bytes: Option<u64>,
     kind: DataKind,
     was_active: bool,
 }
@@ -88,6 +91,16 @@ impl Sizes {
     /// Returns what the copies of a run's outputs take in a directory of logs.
     pub(super) fn output_bytes(&self, directory: &Directory) -> u64 {
         self.known.lock().directories.get(&directory.path).map_or(0, |size| size.output_bytes)
+    }
+
+    /// Returns what the originals of replaced files take in a claim, if that has been measured.
+    pub(super) fn replaced_bytes(&self, directory: &Directory) -> Option<u64> {
+        self.known.lock().directories.get(&directory.path)?.replaced_bytes
+    }
+
+    /// Has the next measurement include the caches.
+    pub(super) fn expire_caches(&self) {
+        self.known.lock().caches_rest = Rest::default();
     }
 
     /// Drops the size of a directory whose contents have been replaced.
@@ -169,6 +182,19 @@ fn share_of(directory: &Path) -> u64 {
     sizes.sum()
 }
 
+/// Returns what the originals of the files occupy that merges have replaced in a claim.
+fn size_of_originals(claim: &Path) -> io::Result<u64> {
+    let mut path = claim.to_owned();
+    for name in [REPLACED_DIR, ORIGINALS_DIR] {
+        path.push(name);
+        // Jobs can put a link there.
+        if !muster_disk::metadata_optional(&path)?.is_some_and(|found| found.is_dir()) {
+            return Ok(0);
+        }
+    }
+    Ok(muster_disk::usage(&path))
+}
+
 impl Layout {
     fn size_of(&self, directory: &Directory) -> Size {
         let is_unchanged =
@@ -181,7 +207,12 @@ impl Layout {
         let has_copies =
             kind == DataKind::Logs && copies.symlink_metadata().is_ok_and(|it| it.is_dir());
         let output_bytes = if has_copies { usage(&copies).min(bytes) } else { 0 };
-        Size { bytes, output_bytes, kind, was_active: directory.is_active }
+        let replaced_bytes = if kind == DataKind::Claim {
+            size_of_originals(&directory.path).ok().map(|size| size.min(bytes))
+        } else {
+            None
+        };
+        Size { bytes, output_bytes, replaced_bytes, kind, was_active: directory.is_active }
     }
 
     /// Whether the folder of a job may have files that were not sent with it.

@@ -61,6 +61,51 @@ fn an_inventory_lists_each_kind_and_only_an_empty_directory_has_no_size() {
 }
 
 #[test]
+fn the_originals_in_a_claim_are_measured_without_following_links() {
+    let (root, data) = node();
+    write(&root, "claims/team/results/model", 100_000);
+    write(&root, "claims/team/results/.muster-replaced/originals/vocab", 50_000);
+    write(&root, "claims/team/linked/model", 100_000);
+    let replaced = |claim| root.path().join("claims/team").join(claim).join(".muster-replaced");
+    symlink(replaced("results"), replaced("linked")).unwrap();
+
+    let items = inventory(&data, Vec::new()).items;
+
+    let size = |claim| {
+        let claim = Some(name(DataKind::Claim, "team", claim));
+        items.iter().find(|item| item.data == claim).unwrap().replaced_bytes.unwrap()
+    };
+    assert!((50_000..100_000).contains(&size("results")));
+    assert_eq!(size("linked"), 0);
+}
+
+#[test]
+fn a_clean_up_keeps_the_folders_of_the_nodes_jobs_and_those_that_the_cluster_uses() {
+    let (root, data) = node();
+    let store = data.layout.caches.folder_store().unwrap();
+    let folders = [1, 2, 3].map(|byte| {
+        let mut writer = muster_folders::FolderWriter::new(&store).unwrap();
+        let (content, _) = writer.store(Path::new("file"), &[byte; 10_000][..]).unwrap();
+        writer.insert("file".into(), content, 0o644);
+        let folder = writer.finish().unwrap();
+        let marker = File::create(store.root().join("folders").join(folder.digits())).unwrap();
+        marker.set_modified(std::time::UNIX_EPOCH).unwrap();
+        folder
+    });
+    write(&root, "folders/ended/copy/file", 1);
+    fs::write(root.path().join("folders/ended/name"), folders[0].to_string()).unwrap();
+    let clean = |folders_in_use| {
+        let request = wire::CacheCleanup { unused_ms: 60_000, folders_in_use };
+        data.clean(&request).freed_bytes.unwrap()
+    };
+
+    assert!((10_000..20_000).contains(&clean(vec![folders[1].to_bytes()])));
+    // The age of a folder counts from when it was last in use.
+    assert_eq!(clean(Vec::new()), 0);
+    assert_eq!(folders.map(|folder| store.list(folder).unwrap().is_some()), [true, true, false]);
+}
+
+#[test]
 fn a_missing_directory_of_claims_is_not_reported_as_empty() {
     let (root, data) = node();
     fs::remove_dir(root.path().join("claims")).unwrap();

@@ -23,7 +23,7 @@ use crate::runtime::contract::{EventKind, WorkingFolder};
 use crate::runtime::images::ImageError;
 
 /// The file that holds the name of the folder from which the copy was made.
-pub(super) const NAME_FILE: &str = "name";
+pub(crate) const NAME_FILE: &str = "name";
 
 /// Makes the copy that an earlier start of the job has left writable again.
 pub(super) async fn reopen(shared: &Arc<Shared>, spec: &LaunchSpec) -> Result<(), Failure> {

@@ -37,7 +37,7 @@ use muster_shim::Failure;
 use tokio::task::JoinSet;
 use tracing::debug;
 
-pub(super) use self::files::REPLACED_DIR;
+pub(crate) use self::files::{ORIGINALS_DIR, REPLACED_DIR};
 use super::account::ReplicaAccount;
 use super::isolation;
 use super::shared::{Key, Shared};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use muster_agent_core::launch::value_of;
-use muster_disk::human_size;
+use muster_disk::{FileSystem, human_size};
 use muster_model::annotations::WORKSPACE;
 use muster_privileges::{access_files, ownership};
 use muster_shim::record::{EXIT_FILE, LAUNCH_FILE, Launch, MOUNTS_DIR};
@@ -132,10 +132,12 @@ pub(super) fn copy_from_home(data: &DataDirectory, launch: &Launch) -> io::Resul
     let replica = data.replica(&directory::name(&launch.spec));
     let time_of = |file| replica.join(file).symlink_metadata()?.modified();
     let period = time_of(LAUNCH_FILE)?..=time_of(EXIT_FILE).unwrap_or_else(|_| SystemTime::now());
+    let spare = FileSystem::of(&replica)?.spare();
     let rights = launch.isolation.as_ref().map(|isolation| &isolation.confinement);
     access_files(rights, || {
         let target = replica.join(muster_shim::own_home());
-        for path in written_files(Path::new(home), &named, |time| period.contains(&time))? {
+        let is_in_period = |time| period.contains(&time);
+        for path in written_files(Path::new(home), &named, is_in_period, spare)? {
             let copy = target.join(&path);
             fs::create_dir_all(copy.parent().unwrap_or(&target))?;
             fs::copy(Path::new(home).join(path), copy)?;
@@ -145,10 +147,12 @@ pub(super) fn copy_from_home(data: &DataDirectory, launch: &Launch) -> io::Resul
 }
 
 /// Returns the files at or below the `named` paths of a home that have been written in a period.
+/// Fails if they are too large to be copied to a disk with `spare` bytes.
 fn written_files(
     home: &Path,
     named: &[&Path],
     is_in_period: impl Fn(SystemTime) -> bool,
+    spare: u64,
 ) -> io::Result<Vec<PathBuf>> {
     let mut sizes = BTreeMap::new();
     for top in named {
@@ -166,12 +170,33 @@ fn written_files(
         }
     }
     let bytes: u64 = sizes.values().sum();
-    if bytes > MAX_HOME_BYTES {
-        return Err(io::Error::other(format!(
-            "the {} that it wrote in {} stay only there; write results to the working directory",
-            human_size(bytes),
-            home.display()
-        )));
+    let remedy = if bytes > MAX_HOME_BYTES {
+        "write results to the working directory".to_owned()
+    } else if bytes > spare {
+        format!("the node's disk has {} to spare for a copy", human_size(spare))
+    } else {
+        return Ok(sizes.into_keys().collect());
+    };
+    Err(io::Error::other(format!(
+        "the {} that it wrote in {} stay only there; {remedy}",
+        human_size(bytes),
+        home.display()
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_for_which_the_disk_has_no_room_are_not_copied() {
+        let home = tempfile::tempdir().unwrap();
+        fs::create_dir(home.path().join("out")).unwrap();
+        fs::write(home.path().join("out/model"), [1; 2_000]).unwrap();
+        let find = |spare| written_files(home.path(), &[Path::new("out")], |_| true, spare);
+
+        assert_eq!(find(2_000).unwrap(), [Path::new("out/model")]);
+        let error = find(1_500).unwrap_err().to_string();
+        assert!(error.ends_with("the node's disk has 1.5 kB to spare for a copy"), "{error}");
     }
-    Ok(sizes.into_keys().collect())
 }

@@ -20,7 +20,7 @@ pub(super) const INCOMING_DIR: &str = ".muster-incoming";
 pub(crate) const REPLACED_DIR: &str = ".muster-replaced";
 /// The directory in a claim's [`REPLACED_DIR`] with the files that the job has not written. They
 /// may be the user's only copies, so none is ever removed.
-pub(super) const ORIGINALS_DIR: &str = "originals";
+pub(crate) const ORIGINALS_DIR: &str = "originals";
 /// The number of restarts whose replaced files are kept.
 const KEPT_RESTARTS: usize = 10;
 /// The number of jobs whose replaced files a claim keeps.
