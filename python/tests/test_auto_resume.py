@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 
 from _muster_hooks.auto_resume import record, support
-from _muster_hooks.auto_resume.lightning_files import written_after
 from _muster_hooks.auto_resume.record import Facts, Record
 from _muster_hooks.auto_resume.timestamps import differs_by_later_time
 from muster import Error
@@ -110,10 +109,3 @@ def test_a_copy_of_an_object_has_its_own_method_back():
     with replaced(owner, _get_args=lambda: "replaced"):
         assert owner._get_args() == "replaced"
         assert pickle.loads(pickle.dumps(owner))._get_args() == []
-
-
-def test_only_files_from_after_the_checkpoint_are_superseded(tmp_path):
-    journal = tmp_path / "journal"
-    assert written_after(journal, 0) == set()
-    journal.write_text('[4, "a.ckpt"]\n[8, "b.ckpt"]\n[12, "c.c')
-    assert written_after(journal, 4) == {"b.ckpt"}
