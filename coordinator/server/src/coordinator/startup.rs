@@ -522,17 +522,7 @@ impl Coordinator {
         readiness: &Readiness,
     ) -> Apis {
         let Member { cluster, driver, hub, metrics, authorities, https, .. } = member;
-        let Shared {
-            pending_reasons,
-            preparation,
-            leader,
-            calls,
-            tunnels,
-            feed,
-            folders,
-            evictor,
-            arrivals,
-        } = shared;
+        let Shared { pending_reasons, preparation, calls, tunnels, folders, .. } = shared;
 
         let health = Arc::<Mutex<Reports>>::default();
         let judge = findings::run(driver.clone(), Arc::clone(hub), Arc::clone(&health));
@@ -551,7 +541,7 @@ impl Coordinator {
             disk_status: member.peers.disk_status.clone(),
             driver: driver.clone(),
             writer: context.writer.clone(),
-            feed,
+            feed: shared.feed,
             hub: Arc::clone(hub),
             pending_reasons: Arc::clone(&pending_reasons),
             preparation: Arc::clone(&preparation),
@@ -568,7 +558,7 @@ impl Coordinator {
             driver: driver.clone(),
             authorities: authorities.clone(),
             hub: Arc::clone(hub),
-            leader,
+            leader: shared.leader,
             preparation,
             health,
             calls: Arc::clone(&calls),
@@ -632,8 +622,8 @@ impl Coordinator {
             rest,
             https,
             folders,
-            evictor,
-            arrivals,
+            evictor: shared.evictor,
+            arrivals: shared.arrivals,
             tunnels,
             gateway,
         }

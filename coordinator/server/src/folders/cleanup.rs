@@ -21,7 +21,7 @@ use crate::data::DataContext;
 const MAX_AGE: Duration = Duration::from_secs(30 * 86_400);
 /// Nothing names a folder between its upload and the submission of its job.
 pub(crate) const MIN_AGE: Duration = Duration::from_secs(600);
-const INTERVAL: Duration = Duration::from_secs(3600);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 /// A member that has just started may be far behind.
 const FIRST_DELAY: Duration = Duration::from_secs(600);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -64,7 +64,7 @@ pub(crate) async fn run(evictor: Evictor, context: DataContext) -> Result<Infall
         } else if role.leader.is_some_and(|leader| leader != role.member) {
             log_failure(&clean_store(&evictor, MAX_AGE).await);
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(CLEANUP_INTERVAL).await;
     }
 }
 
