@@ -59,8 +59,9 @@ impl Workspace {
         let is_allowed = |part| matches!(part, Component::Normal(_) | Component::CurDir);
         if !path.components().all(is_allowed) {
             return Err(io::Error::other(format!(
-                "{} must be a path in the folder that the job runs in; for other files run \
-                 `muster exec JOB -- tar -cf - PATH`",
+                "{} must be a path in the folder that the job runs in; copy a volume's files \
+                 from pvc://CLAIM/PATH, and others with `muster exec JOB -- tar -cf - PATH` while \
+                 the job runs",
                 path.display()
             )));
         }

@@ -317,8 +317,8 @@ async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copie
     let (copied, _) = until_interrupted(download).await?;
     copied.ok_or_else(|| {
         Failure::usage(format!(
-            "{0} ran in place, and its node lists no outputs; `muster cp {0}:PATH` copies a file or \
-             a folder",
+            "no node lists outputs of {0}. If it ran in place, `muster cp {0}:PATH` copies a file \
+             or a folder; a job from kubectl or an SDK keeps only what it writes to volumes",
             job.name
         ))
     })
