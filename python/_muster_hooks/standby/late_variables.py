@@ -24,7 +24,7 @@ TORCHRUN_VARIABLES = [
     "MASTER_PORT",
 ]
 # A restart has these if the job has a checkpoint by then.
-CHECKPOINT_VARIABLES = ["MUSTER_RESUME_DIR", "MUSTER_RESUME_STEP"]
+CHECKPOINT_VARIABLES = ["MUSTER_RESUME_DIR", "MUSTER_RESUME_STEP", "MUSTER_VERIFYING_RANK"]
 # No import can reach the running generation through this port.
 PLACEHOLDER = "0"
 STRING_OPERATORS = ["add", "contains", "eq", "format", "getitem", "iter", "len", "mod", "ne", "str"]
