@@ -122,6 +122,40 @@ class CountingSampler(torch.utils.data.Sampler):
         return iter(random.Random(self.passes).sample(range(ROWS), ROWS))
 
 
+class ShufflingSampler(torch.utils.data.Sampler):
+    """Each order depends on the previous one."""
+
+    def __init__(self, indices):
+        self.indices, self.random = indices, random.Random(1)
+
+    def __len__(self):
+        return ROWS
+
+    def __iter__(self):
+        order = [int(index) for index in self.indices]
+        self.random.shuffle(order)
+        self.indices[:] = torch.tensor(order) if torch.is_tensor(self.indices) else order
+        return iter(order)
+
+
+class EpochSampler(ShufflingSampler):
+    def set_epoch(self, epoch):
+        self.indices[:] = random.Random(epoch).sample(range(ROWS), ROWS)
+
+    def __iter__(self):
+        return iter(list(self.indices))
+
+
+class RebindingSampler(ShufflingSampler):
+    def __init__(self, indices):
+        super().__init__(indices)
+        self.all = indices
+
+    def __iter__(self):
+        self.indices = self.random.sample(self.all, ROWS)
+        return iter(self.indices)
+
+
 class Model(torch.nn.Module):
     def __init__(self):
         super().__init__()
@@ -150,6 +184,8 @@ def trainer_settings():
         "weighted": {"sampler": weighted},
         "weighted-persistent": {"sampler": weighted, **persistent, **evaluated},
         "counting-sampler": {"sampler": CountingSampler()},
+        "shuffled-list": {"sampler": ShufflingSampler(list(range(ROWS)))},
+        "shuffled-tensor": {"sampler": ShufflingSampler(torch.arange(ROWS))},
         "noise": {"data": Rows(2 * ROWS, "global"), "gradient_accumulation_steps": 2},
         "own-noise": {"data": Rows(noise="own")},
         "noise-in-workers": {"data": Rows(noise="global"), **workers},
@@ -232,6 +268,9 @@ def lightning_settings():
         options.update(shuffle=True, worker_init_fn=collect_garbage)
         return DataLoader(data or Rows(), BATCH, **options)
 
+    def sampled(sampler):
+        return DataLoader(Rows(), BATCH, sampler=sampler)
+
     persistent = {"num_workers": 2, "persistent_workers": True}
     short = Rows(5 * BATCH * SIZE, "global")
     return {
@@ -244,6 +283,9 @@ def lightning_settings():
         "own-generators": {
             "data": shuffled(Rows(noise="own"), generator=torch.Generator().manual_seed(1))
         },
+        "shuffled-array": {"data": sampled(ShufflingSampler(numpy.arange(ROWS)))},
+        "shuffled-by-epoch": {"data": sampled(EpochSampler(list(range(ROWS))))},
+        "shuffled-copy": {"data": sampled(RebindingSampler(list(range(ROWS))))},
         "two-loaders": {"data": [shuffled(), shuffled(short)]},
         "two-persistent": {"data": [shuffled(), shuffled(short, **persistent)]},
         "reloaded": {

@@ -44,7 +44,7 @@ class _Passes:
         self.count += 1
         number, saved = self.to_repeat
         self.recorded.prepare_pass(saved if number == self.count else None)
-        self.recorded.iterator = iter(self.recorded.loader)
+        self.recorded.start_iterator()
         return self.recorded
 
 

@@ -17,6 +17,7 @@ from torch.utils.data import DataLoader, Dataset, Sampler
 from . import support
 from .changes import Numbers, SavedNumbers
 from .generators import Generators, States, reachable
+from .orders import Orders
 from .workers import Workers, has_running_workers, start_workers, torch_loader
 
 # Later ones matter only to a stream that shuffles with a generator from which the model draws too.
@@ -25,7 +26,8 @@ _MAX_JUMPS = 64
 _BATCHES_AHEAD = 2
 # A job that is preempted often has to make progress, even if its augmentations then differ.
 _MAX_REPLAY_SECONDS = 600
-_LOADER_PARTS = ("generator", "sampler", "batch_sampler", "dataset", "collate_fn")
+_SAMPLER_PARTS = ("sampler", "batch_sampler")
+_LOADER_PARTS = ("generator", *_SAMPLER_PARTS, "dataset", "collate_fn")
 
 
 class Moment(TypedDict):
@@ -68,6 +70,8 @@ class RecordedLoader:
         # aborts if it frees pinned memory.
         self._numbers = Numbers(lambda: _parts(loader))
         self._generators = Generators({})
+        self._orders = Orders(_samplers(loader))
+        self._orders_at_iter: States = {}
         # The loader's own generators are saved only if it draws from them.
         self._used = set(Generators.GLOBAL_NAMES)
         self._start: Moment | None = None
@@ -105,12 +109,22 @@ class RecordedLoader:
 
         self.batches, self.is_exhausted = 0, False
         self._reuses_workers = has_running_workers(self.loader)
+        previous = self._start
         self._start = saved["start"] if saved else self._capture()
-        self._left = {}
+        if previous:
+            # A sampler may shuffle between passes, as in `set_epoch`.
+            changed = self._start["states"].items() - previous["states"].items()
+            self._used.update(name for name, _ in changed if name.startswith(_SAMPLER_PARTS))
+        self._left, self._orders_at_iter = {}, {}
         self._jumps = dict(saved["jumps"]) if saved else {}
         self._recent = deque(saved["recent"] if saved else [], self._depth)
         self._to_repeat = {**self._jumps, **dict(self._recent)}
         self._repeated_calls = saved["batches"] + saved["is_exhausted"] if saved else 0
+
+    def start_iterator(self) -> None:
+        """Sets `iterator` to that of the loader, whose sampler may change before the first call."""
+        self.iterator = iter(self.loader)
+        self._orders_at_iter = self._orders.capture()
 
     def __iter__(self) -> RecordedLoader:
         return self
@@ -134,6 +148,12 @@ class RecordedLoader:
         return next(self.iterator)
 
     def _record_call(self) -> Any:
+        if self._start and self._orders_at_iter and self.batches == 0:
+            # In the first epoch, Lightning calls `set_epoch` after it has created the iterator.
+            changed = dict(self._orders.capture().items() - self._orders_at_iter.items())
+            self._start["states"].update(changed)
+            self._used.update(changed)
+            self._orders_at_iter = {}
         if self.batches == 1:
             # A sampler or a collator may create its generator for the first batch.
             self._generators = Generators(_roots(self.loader))
@@ -212,11 +232,13 @@ class RecordedLoader:
         self._numbers.restore(moment["numbers"])
         self._generators = Generators(_roots(self.loader))
         self._generators.restore(moment["states"])
+        self._orders.restore(moment["states"])
         self._used.update(moment["states"])
 
     def _capture(self) -> Moment:
         self._generators = Generators(_roots(self.loader))
-        return Moment(states=self._generators.capture(), numbers=self._numbers.capture())
+        states = {**self._generators.capture(), **self._orders.capture()}
+        return Moment(states=states, numbers=self._numbers.capture())
 
     def _without_unused(self, moment: Moment) -> Moment:
         states = {name: it for name, it in moment["states"].items() if name in self._used}
@@ -247,3 +269,12 @@ def _parts(loader: Any) -> dict[str, Any]:
     found = reachable(roots).items()
     kinds = (Dataset, Sampler)
     return {path: it for path, it in found if path in roots or issubclass(type(it), kinds)}
+
+
+def _samplers(loader: Any) -> dict[str, Any]:
+    """Includes those that a framework has wrapped in its own."""
+    return {
+        path: it
+        for path, it in _parts(loader).items()
+        if path.startswith(_SAMPLER_PARTS) and not issubclass(type(it), Dataset)
+    }
