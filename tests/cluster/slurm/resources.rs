@@ -46,7 +46,8 @@ fn an_environment_is_built_only_if_the_python_of_the_script_lacks_the_imported_t
         muster run --verbose -- python3 prepare.py 2> plain
         PYTHONPATH=~/module muster run -- python3 train.py
         muster run -d --verbose -- python train.py 2> lacking
-        CONDA_PREFIX=~/conda CONDA_DEFAULT_ENV=base muster run -d --verbose train.py 2> base";
+        CONDA_PREFIX=~/conda CONDA_DEFAULT_ENV=base \
+            muster run -d --verbose -- python train.py 2> base";
     contains(&site.wait_for_end(&site.submit("", script)), "[worker-0] of the module\n");
     contains(&site.read("plain"), "environment: the machine's own programs");
     for file in ["lacking", "base"] {
