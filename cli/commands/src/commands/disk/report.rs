@@ -40,6 +40,12 @@ pub(super) fn print(listing: &api::ListDataReply, format: Format) -> Result<(), 
     if matches!(format, Format::Table | Format::Wide) {
         mention_leftovers(listing);
     }
+    // Scripts take any message of the plain listing for a problem.
+    if matches!(format, Format::Wide)
+        && let Some(sizes) = coordinator_sizes(listing)
+    {
+        print_message(sizes);
+    }
     for node in listing.nodes.iter().filter(|node| !node.problem.is_empty()) {
         print_message(format!(
             "warning: the numbers of node {} may be outdated or incomplete: {}",
@@ -84,16 +90,17 @@ fn leftovers(listing: &api::ListDataReply) -> Vec<String> {
             data::describe(largest)
         ));
     }
-
-    if let Some(coordinator) = &listing.coordinator {
-        messages.push(format!(
-            "the coordinator's database takes {}, and its folders {}; `muster disk clean` frees \
-             unused caches",
-            human_size(coordinator.database_bytes),
-            human_size(coordinator.folder_bytes)
-        ));
-    }
     messages
+}
+
+fn coordinator_sizes(listing: &api::ListDataReply) -> Option<String> {
+    let coordinator = listing.coordinator.as_ref()?;
+    Some(format!(
+        "the coordinator's database takes {}, and its folders {}; `muster disk clean` frees unused \
+         caches",
+        human_size(coordinator.database_bytes),
+        human_size(coordinator.folder_bytes)
+    ))
 }
 
 fn held_jobs(node: &api::NodeDisk) -> Option<String> {
@@ -301,7 +308,7 @@ mod tests {
             Some(api::HeldJobs { count: 2, names, is_node_unreachable: true });
         listing.items[0].replaced_bytes = Some(3_000);
         listing.coordinator = Some(api::CoordinatorDisk { database_bytes: 4_000, folder_bytes: 0 });
-        let text = leftovers(&listing).join("\n");
+        let text = leftovers(&listing).join("\n") + &coordinator_sizes(&listing).unwrap();
         for part in [
             "2 expired jobs, such as vision/fit",
             "`muster nodes remove gpu-3`",
