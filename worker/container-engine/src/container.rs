@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::pin::Pin;
+use std::time::Duration;
 
 use bollard::container::LogOutput;
 use bollard::errors::Error as ApiError;
@@ -25,6 +26,9 @@ use crate::libpod;
 
 /// The label with the name of the replica's directory, by which its containers are found.
 const REPLICA_LABEL: &str = "muster.dev/replica";
+/// How often and at which intervals an inspection is repeated after an internal error.
+const INSPECTION_RETRIES: u32 = 10;
+const INSPECTION_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The output stream of a container.
 pub type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, ApiError>> + Send>>;
@@ -159,8 +163,8 @@ impl Engine {
 
     /// Returns the status of a container, or `None` if it does not exist or was never started.
     pub async fn status(&self, name: &str) -> Result<Option<ContainerStatus>, Failure> {
-        let found = match self.api.inspect_container(name, None).await {
-            Ok(found) => found.state,
+        let found = match self.inspect(name).await {
+            Ok(state) => state,
             Err(error) if is_missing(&error) => None,
             // Podman reports the state `stopped` during cleanup, which Docker's API does not
             // define.
@@ -168,6 +172,21 @@ impl Engine {
             Err(error) => return Err(not_started(&error)),
         };
         Ok(found.as_ref().and_then(parse_status))
+    }
+
+    /// Returns the state of a container. Podman sometimes fails to read it while other containers
+    /// come and go, which must not make a running program count as one that has not started.
+    async fn inspect(&self, name: &str) -> Result<Option<ContainerState>, ApiError> {
+        let mut retries = 0;
+        loop {
+            match self.api.inspect_container(name, None).await {
+                Err(ApiError::DockerResponseServerError { status_code: 500, .. })
+                    if retries < INSPECTION_RETRIES => {}
+                result => return result.map(|found| found.state),
+            }
+            retries += 1;
+            tokio::time::sleep(INSPECTION_RETRY_INTERVAL).await;
+        }
     }
 
     /// Sends a signal to the init process of a container.
@@ -281,5 +300,56 @@ pub(crate) fn not_started_because(reason: &str) -> Failure {
         Failure::permanent(reason)
     } else {
         Failure::transient(reason)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use bollard::{API_DEFAULT_VERSION, Docker};
+    use hyper::Response;
+    use hyper::server::conn::http1;
+    use hyper::service::service_fn;
+    use hyper_util::rt::TokioIo;
+    use tokio::net::UnixListener;
+
+    use super::*;
+
+    /// Asks an engine whose first responses are internal errors.
+    async fn status_after(errors: u32) -> Result<Option<ContainerStatus>, Failure> {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("engine.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let requests = AtomicU32::new(0);
+        let respond = service_fn(|_| async {
+            let (status, body) = if requests.fetch_add(1, Ordering::Relaxed) < errors {
+                (500, r#"{"message": "container not known"}"#)
+            } else {
+                (200, r#"{"State": {"Status": "running", "Running": true, "Pid": 7}}"#)
+            };
+            Response::builder().status(status).body(body.to_owned())
+        });
+        let server = async {
+            loop {
+                let stream = TokioIo::new(listener.accept().await.unwrap().0);
+                let connection =
+                    http1::Builder::new().keep_alive(false).serve_connection(stream, respond);
+                connection.await.unwrap();
+            }
+        };
+
+        let api = Docker::connect_with_socket(socket.to_str().unwrap(), 60, API_DEFAULT_VERSION);
+        let engine = Engine { api: api.unwrap(), user: None, socket };
+        tokio::select! {
+            status = engine.status("main") => status,
+            never = server => never,
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_lasting_internal_error_fails_an_inspection() {
+        assert_eq!(status_after(2).await.unwrap(), Some(ContainerStatus::Running(7)));
+        assert!(status_after(u32::MAX).await.unwrap_err().reason.contains("container not known"));
     }
 }

@@ -112,7 +112,7 @@ async fn a_manifest_says_who_runs_a_container_and_whether_it_writes() {
             read_only_root: true,
             ..security
         };
-        assert!(node.run(&spec).await.is_success());
+        assert_eq!(node.run(&spec).await, ExitStatus::Code(0), "{}", node.output(&spec).await);
         assert_eq!(node.output(&spec).await, "7001\n7002\n7002 7003\nread-only\n");
         node.finish(&lab).await;
     }
