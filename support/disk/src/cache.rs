@@ -47,6 +47,17 @@ pub trait Cache {
         if ids.is_empty() { Ok(()) } else { self.evict(&ids) }
     }
 
+    /// Like [`Self::evict_unused_since`], and returns the bytes that this frees.
+    ///
+    /// # Errors
+    /// When the cache cannot be read or changed.
+    fn free_unused_since(&self, time: SystemTime) -> io::Result<u64> {
+        // Entries may share data, so their sizes do not tell.
+        let before = self.usage();
+        self.evict_unused_since(time)?;
+        Ok(before.saturating_sub(self.usage()))
+    }
+
     /// Deletes the files left by interrupted processes. This is called even while the cache is
     /// within its limit.
     fn remove_leftovers(&self) {}

@@ -152,7 +152,8 @@ mod tests {
     #[test]
     fn old_entries_are_evicted_unless_they_are_held() {
         let cache = Memory::new("1! 2 3 4");
-        cache.evict_unused_since(UNIX_EPOCH + Duration::from_secs(3)).unwrap();
+        let freed = cache.free_unused_since(UNIX_EPOCH + Duration::from_secs(3)).unwrap();
+        assert_eq!(freed, 10);
         assert_eq!(cache.ids(), "1! 3 4");
     }
 

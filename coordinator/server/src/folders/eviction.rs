@@ -94,9 +94,7 @@ impl Evictor {
             let _turn = turn;
             store.mark_used(&in_use(&state))?;
             let cache = FolderCache { store, in_use: named(&state), when_busy: WhenBusy::Skip };
-            let before = cache.usage();
-            cache.evict_unused_since(unused_since)?;
-            io::Result::Ok(before.saturating_sub(cache.usage()))
+            cache.free_unused_since(unused_since)
         });
         Ok(expiring.await.map_err(io::Error::other)??)
     }

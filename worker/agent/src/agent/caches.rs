@@ -152,14 +152,7 @@ impl NodeCaches {
         let mut caches = Vec::from_iter(kinds.into_iter().filter_map(|kind| self.open(kind, None)));
         let store = self.folder_store()?;
         caches.push(Box::new(FolderCache { store, in_use: folders, when_busy: WhenBusy::Skip }));
-
-        let mut freed = 0;
-        for cache in caches {
-            let before = cache.usage();
-            cache.evict_unused_since(unused_since)?;
-            freed += before.saturating_sub(cache.usage());
-        }
-        Ok(freed)
+        caches.iter().map(|cache| cache.free_unused_since(unused_since)).sum()
     }
 
     pub(super) fn folder_store(&self) -> io::Result<muster_folders::Store> {
