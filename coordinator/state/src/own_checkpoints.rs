@@ -63,6 +63,7 @@ impl State {
                 role.main_env.push(EnvTemplate { name: name.into(), value, user_wins: false });
             };
             set(AUTO_RESUME_VARIABLE, "1");
+            // Without the variable, the program keeps the checkpoint's rates, and says so.
             if let Ok(manifest) = job.manifest() {
                 set(RESUME_REQUEST_VARIABLE, resume_request(&manifest));
             }

@@ -16,6 +16,7 @@ from torch.optim import lr_scheduler
 
 from . import support
 
+_REQUEST_VARIABLE = "MUSTER_RESUME_REQUEST"
 # The first that a group has is the one that the script sets. Schedulers add all but `lr`.
 _CONFIGURED_KEYS = ("max_lr", "initial_lr", "lr")
 _SCALED_KEYS = (*_CONFIGURED_KEYS, "min_lr")
@@ -74,7 +75,7 @@ class LearningRates:
             change = f"the learning rate from {_listing(old, new)} to {_listing(new, old)}"
             own = [it for it in _with_parts(schedulers) if _steers(it, optimizer)]
             # Without a new request, nobody has edited the script, so it draws its rate.
-            if self.has_searched or saved["request"] == _request():
+            if self.has_searched or not _is_new_request(saved["request"]):
                 self._configured[index] = old
                 support.say(f"this start would change {change}; the checkpoint's rate is kept")
             elif obstacle := _obstacle(old, new, own):
@@ -93,8 +94,14 @@ def groups_of(optimizers: Sequence[Any]) -> list[Any]:
 
 
 def _request() -> str:
-    """A coordinator before 0.7 does not name the request."""
-    return f"{os.environ['MUSTER_JOB_UID']}/{os.environ.get('MUSTER_RESUME_REQUEST', '')}"
+    return f"{os.environ['MUSTER_JOB_UID']}/{os.environ.get(_REQUEST_VARIABLE, '')}"
+
+
+def _is_new_request(saved: str) -> bool:
+    """The request is unknown with a coordinator before 0.7, or with an unreadable manifest."""
+    if _REQUEST_VARIABLE not in os.environ:
+        return saved.partition("/")[0] != os.environ["MUSTER_JOB_UID"]
+    return saved != _request()
 
 
 def _configured_rate(group: dict[str, Any]) -> float:

@@ -69,6 +69,13 @@ def test_the_schedule_is_scaled(name):
     assert later.train(STEPS) == pytest.approx(reference.train(STEPS))
 
 
+def test_an_unknown_request_is_no_edit(monkeypatch):
+    first, second = (Start(SCHEDULES["step"], rate) for rate in (0.1, 0.2))
+    monkeypatch.delenv("MUSTER_RESUME_REQUEST")
+    assert not second.resume(first, request=1)
+    assert second.optimizer.param_groups[0]["lr"] == 0.1
+
+
 def test_a_restart_keeps_the_rate_and_a_later_edit_is_relative_to_it():
     first, second, third = (Start(SCHEDULES["step"], rate) for rate in (0.1, 0.2, 0.03))
     assert not second.resume(first, request=2)
