@@ -79,11 +79,15 @@ class Generators:
                 _set_state(generator, states[name])
 
 
+def bytes_of(tensor: torch.Tensor) -> bytes:
+    """Copies a dense tensor on the CPU. Pickling it would be too slow for each batch."""
+    tensor = tensor.contiguous()
+    return ctypes.string_at(tensor.data_ptr(), tensor.numel() * tensor.element_size())
+
+
 def _state_of(generator: Any) -> bytes:
     if type(generator) is torch.Generator:
-        state = generator.get_state()
-        # This runs for each batch, and pickling a tensor is slow.
-        return ctypes.string_at(state.data_ptr(), state.numel())
+        return bytes_of(generator.get_state())
     if _has_bit_generator(generator):
         return pickle.dumps(generator.bit_generator.state)
     if hasattr(generator, "getstate"):

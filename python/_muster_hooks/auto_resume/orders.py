@@ -5,7 +5,6 @@ Each order of such a sampler depends on the previous one, so its generator alone
 
 from __future__ import annotations
 
-import ctypes
 import sys
 from array import array
 from numbers import Integral
@@ -13,7 +12,7 @@ from typing import Any
 
 import torch
 
-from .generators import States, attributes_of
+from .generators import States, attributes_of, bytes_of
 
 # A copy takes 8 bytes for each index, and is kept for a whole pass.
 _MAX_INDICES = 10_000_000
@@ -61,8 +60,7 @@ def _pack(value: Any) -> bytes | None:
     if type(value) is torch.Tensor and value.dtype in (torch.int32, torch.int64):
         is_dense = value.device.type == "cpu" and value.layout is torch.strided
         if is_dense and value.ndim == 1 and 0 < len(value) <= _MAX_INDICES:
-            indices = value.long().contiguous()
-            return ctypes.string_at(indices.data_ptr(), indices.numel() * indices.element_size())
+            return bytes_of(value.long())
 
     if numpy and type(value) is numpy.ndarray and value.dtype.kind in "iu":
         is_vector = value.ndim == 1 and len(value) <= _MAX_INDICES
