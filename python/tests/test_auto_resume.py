@@ -1,5 +1,6 @@
 import argparse
 import pickle
+import tempfile
 import time
 from contextlib import nullcontext
 from dataclasses import replace
@@ -28,6 +29,21 @@ def test_an_interrupted_training_continues_with_a_timestamp_or_a_split_without_a
     assert not continues("folder data")
     assert not continues("data settings")
     assert not continues("model", has_other_command=True)
+
+
+def test_only_the_same_interrupted_training_continues_in_another_temporary_folder():
+    with tempfile.TemporaryDirectory() as first, tempfile.TemporaryDirectory() as second:
+        saved = replace(FACTS, folder=f"out {first}/checkpoints")
+
+    def continues_in(folder, *, call=0, is_finished=False):
+        own = Record(replace(FACTS, data="another split", folder=folder), call=0)
+        return record.continues(own, Record(saved, call, is_finished), False, False)
+
+    assert continues_in(f"out {second}/checkpoints")
+    assert not continues_in(f"other {second}/checkpoints")
+    assert not continues_in(f"out {second}-b/checkpoints")
+    assert not continues_in(f"out {second}/checkpoints", call=1)
+    assert not continues_in(f"out {second}/checkpoints", is_finished=True)
 
 
 @pytest.mark.parametrize("change", ["model", "data", "settings", "folder"])

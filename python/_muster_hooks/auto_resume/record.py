@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import tempfile
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 
@@ -61,8 +63,15 @@ def continues(own: Record, saved: Record, has_other_command: bool, has_ended: bo
     has_same_folder = own.facts.folder == saved.facts.folder
     if has_other_command or saved.is_finished:
         return has_other_command or has_same_folder
+    has_same_folder = _anonymous(own.facts.folder) == _anonymous(saved.facts.folder)
     has_same_settings = own.facts.settings == saved.facts.settings
     return own.facts.data == saved.facts.data or (has_same_folder and has_same_settings)
+
+
+def _anonymous(folder: str) -> str:
+    """Removes the random names that `tempfile` gives to folders, which are new at each start."""
+    temporary = re.escape(os.path.join(tempfile.gettempdir(), tempfile.gettempprefix()))
+    return re.sub(rf"{temporary}[a-z0-9_]{{8}}(?![^/ ])", "\0", folder)
 
 
 def describe_difference(own: Record, saved: Record | None) -> str:
