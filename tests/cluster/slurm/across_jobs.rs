@@ -60,6 +60,19 @@ fn a_run_waits_for_mounts_and_repeats_the_runs_of_other_jobs() {
 
 #[test]
 #[ignore = "long: starts Slurm"]
+fn a_repetition_uses_an_unchanged_environment_that_is_read_only() {
+    let Some(site) = SlurmSite::start(&[]) else { return };
+    site.sh("python3 -m venv --without-pip ~/site && chmod -R a-w ~/site").ok();
+    site.sh("echo 'import sys; print(\"in\", sys.prefix)' > where.py").ok();
+    run_job(&site, ". ~/site/bin/activate; muster run -- python where.py");
+
+    let output = run_job(&site, "muster run --from where@s1");
+    contains(&output, "environment: that of the run, which has not changed");
+    contains(&output, "[worker-0] in /home/guest/site\n");
+}
+
+#[test]
+#[ignore = "long: starts Slurm"]
 fn a_service_gets_a_copy_of_the_model_of_a_job() {
     let Some(site) = SlurmSite::start(&[]) else { return };
     let script = "mkdir out; echo one > out/model.pt; echo > out/labels";

@@ -50,6 +50,11 @@ impl Drop for ProbeFile {
     }
 }
 
+/// Whether [`is_shared`] can leave its probe in a directory.
+pub(crate) fn is_writable(directory: &Path) -> bool {
+    ProbeFile::create(directory).is_some()
+}
+
 /// Returns whether all nodes share a directory of this machine.
 ///
 /// The result decides where a run writes, so silence does not count as an answer.

@@ -199,8 +199,12 @@ async fn has_own_environment(
     {
         now.editable.clear();
     }
-    Ok(now.as_ref() == python_of(record)
-        && folder::is_shared(client, &global.namespace, &own).await?)
+    if now.as_ref() != python_of(record) {
+        return Ok(false);
+    }
+    // A Slurm site provides its read-only environments on all nodes, as the run has assumed too.
+    let is_of_site = global.slurm.is_some() && !folder::is_writable(&own);
+    Ok(is_of_site || folder::is_shared(client, &global.namespace, &own).await?)
 }
 
 /// Returns the digest of the recorded code, with the `links` to the paths of `--share`.
