@@ -59,6 +59,7 @@ fn the_runs_of_ended_jobs_are_read_compared_and_deleted() {
     let comparison = site.sh("muster diff fit@s1 fit@s2.2").ok().stdout;
     contains(&comparison, "+# edited");
     contains(&comparison, "--lr 0.125");
+    contains(&site.sh("muster disk").ok().stdout, "slurm-jobs");
     contains(&site.sh("muster stacks fit").stderr, "fit@s2.2 has ended");
     assert_eq!(files(&site), before);
 

@@ -9,10 +9,11 @@ use crate::connect::local_data_dir;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_rows, print_value};
 use crate::runs::history::RunHistory;
+use crate::slurm::login::Allocations;
 
 pub(super) fn print(global: &Global, format: Format, daemons: Daemons) -> Result<(), Failure> {
     let mut budgets = (daemons.measure_caches)(&local_data_dir(global)?)?;
-    if let Some(runs) = saved_runs(global)? {
+    for runs in [saved_runs(global)?, slurm_jobs(global)].into_iter().flatten() {
         budgets.push(BudgetUsage { limit: None, caches: vec![runs] });
     }
 
@@ -34,6 +35,12 @@ pub(super) fn saved_runs(global: &Global) -> Result<Option<CacheUsage>, Failure>
     let path = RunHistory::root(global)?;
     let size = muster_disk::usage(&path);
     Ok((size > 0).then_some(CacheUsage { name: "saved-runs", path, size }))
+}
+
+/// Measures the data directories of the user's Slurm jobs, if there are any.
+fn slurm_jobs(global: &Global) -> Option<CacheUsage> {
+    let path = Allocations::find(global)?.root().to_owned();
+    Some(CacheUsage { name: "slurm-jobs", size: muster_disk::usage(&path), path })
 }
 
 /// One row for each cache, followed by a total if several caches share the budget.

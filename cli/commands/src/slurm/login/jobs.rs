@@ -1,7 +1,7 @@
 //! The directories of the user's Slurm jobs, and the runs in them.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use muster_client::api;
 use muster_model::ErrorCode;
@@ -86,6 +86,10 @@ impl Allocations {
         // The command itself reports a missing home or an unreadable login.
         let root = JobDirectory::root(&default_data_dir().ok()?);
         (root.is_dir() && matches!(Login::load(), Ok(None))).then_some(Self { root })
+    }
+
+    pub(crate) fn root(&self) -> &Path {
+        &self.root
     }
 
     /// Returns the directory and the coordinator of the job in which this process runs, if the
