@@ -339,7 +339,8 @@ fn a_gang_is_told_what_it_sees_and_a_notebook_follows_its_moved_home() {
     }
 
     let home = items(&cluster, "claim")[0]["node"].as_str().expect("a node").to_owned();
-    admin(&cluster, &format!("nodes drain {home} --move-data --grace-period 1")).ok();
+    let drained = admin(&cluster, &format!("nodes drain {home} --move-data --grace-period 1")).ok();
+    assert!(drained.stderr.contains(&format!("folder moved-from-{home}")), "{}", drained.stderr);
     until("the notebook runs with its home on the other node", || {
         let starts = cluster.muster(&["exec", "pod/lab-0", "--", "cat", "/home/jovyan/starts"]);
         (starts.stdout == "started\nstarted\n").then_some(())
