@@ -31,8 +31,10 @@ fn programs_have_the_variables_of_the_script_which_are_not_stored() {
     contains(&output, "uses one of the Slurm job's 2 nodes");
     contains(&output, "the run ends with the Slurm job");
     assert_eq!(site.sh("grep -rl \"$(echo 1terces | rev)\" ~").stdout, "");
-    let directory = site.path("../.local/share/muster-slurm/site-1");
-    assert_eq!(fs::metadata(directory).unwrap().permissions().mode() & 0o777, 0o700);
+    for name in ["muster-slurm/site-1", "muster"] {
+        let directory = site.path(&format!("../.local/share/{name}"));
+        assert_eq!(fs::metadata(directory).unwrap().permissions().mode() & 0o777, 0o700, "{name}");
+    }
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! A command's use of its Slurm job's daemons.
 
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::io;
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use rustix::io::Errno;
 
 use super::messages::{self, ToTasks};
 use super::{not_started, start};
+use crate::connect::default_data_dir;
 use crate::daemon::{Endpoint, make_private};
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::output::print_message;
@@ -73,6 +75,9 @@ impl Session {
     /// variables. Starts the daemons unless they run.
     pub(crate) fn endpoint(&self) -> Result<Endpoint, Failure> {
         make_private(&self.directory.path).map_err(not_started)?;
+        // The agents build environments there, which may contain the user's own packages.
+        let shared = default_data_dir()?;
+        DirBuilder::new().recursive(true).mode(0o700).create(shared).map_err(not_started)?;
         let _lock = self.lock(LOCK_FILE)?;
         let (endpoint, is_new) = match self.running_endpoint()? {
             Some(endpoint) => (endpoint, false),
