@@ -366,7 +366,9 @@ async fn submit_and_follow(
             match origin {
                 Origin::Files(source) if may_resume => resume::advise(client, job, source).await,
                 Origin::Files(_) => {}
-                Origin::Repeated(run) => repeat::check_packages(client, job, run.record).await,
+                Origin::Repeated(run) => {
+                    repeat::check_packages(client, &reconnect.global, job, run.record).await
+                }
             }
             if args.resume.is_some() && matches!(ended, Ended::Succeeded(_)) {
                 resume::warn_if_ignored(client, job).await;

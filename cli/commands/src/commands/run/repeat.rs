@@ -350,7 +350,12 @@ async fn create(
 }
 
 /// Warns if the repetition had another Python or other packages than its run.
-pub(super) async fn check_packages(client: &Client, job: &api::Ref, record: &RunRecord) {
+pub(super) async fn check_packages(
+    client: &Client,
+    global: &Global,
+    job: &api::Ref,
+    record: &RunRecord,
+) {
     let api::Ref { kind, namespace, name, .. } = job.clone();
     let Ok(reply) = client.run_record(api::RunName { kind, namespace, name }).await else { return };
     let Ok(new) = decode::<RunRecord>(&reply.json) else { return };
@@ -365,10 +370,15 @@ pub(super) async fn check_packages(client: &Client, job: &api::Ref, record: &Run
     changed.retain(|name, version| after.get(name) != Some(version));
     if !changed.is_empty() {
         let names = folder::first_names(&changed.into_keys().collect::<Vec<_>>());
+        // The output of a Slurm job is read outside of it.
+        let new_name = match (&global.slurm, RunNumber::split(&new.name)) {
+            (Some(session), (name, Some(number))) => session.directory.run_name(name, number.0),
+            _ => new.name.clone(),
+        };
         print_message(printable(&format!(
             "warning: this run did not have the recorded versions of {names}; see `muster diff {} \
-             {}`",
-            record.name, new.name
+             {new_name}`",
+            record.name
         )));
     }
 }
