@@ -35,7 +35,7 @@ const USAGE: &str = "usage: cargo xtask <task>
   image [--debug]   build only the image of Muster, for its Helm chart
   operator-image [--debug]   build only the image of the Kubernetes operator
   proto    generate the wire types from the .proto files
-  versions   resolve the built-in environments anew, and rewrite the list of tested versions
+  versions [--add]   resolve the built-in environments, and rewrite or extend the tested versions
   fix      format and apply clippy's suggestions
   sim      run the simulator: --seed N [--until MS] [--aloud], or --seeds A..B
   sim-mutations [NAME]   check that the simulator catches each deliberately seeded bug";
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
         "image" => dist::muster_image(&root(), &arguments),
         "operator-image" => dist::operator_image(&root(), &arguments),
         "proto" => proto::generate(&root()),
-        "versions" => versions::update(&root()),
+        "versions" => versions::update(&root(), &arguments),
         "fix" => verify::fix(&root()),
         "sim" => sim::sim(&root(), &arguments),
         "sim-mutations" => sim::mutations(&root(), &arguments),

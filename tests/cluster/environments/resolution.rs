@@ -153,9 +153,12 @@ fn every_environment_resolves_to_tested_versions_at_both_ends_of_its_pythons() {
     let map = ImageMap::load(&source(RULES)).expect("the built-in rules");
     let mut cases: Vec<Case> = samples(&map).iter().flat_map(Sample::cases).collect();
     let mut list = VersionList::default();
-    if std::env::var_os("MUSTER_TEST_UPDATE_VERSIONS").is_some() {
+    if let Some(mode) = std::env::var_os("MUSTER_TEST_UPDATE_VERSIONS") {
+        if mode == "add" {
+            list.clone_from(VersionList::tested());
+        }
         // Preferences can lead the resolver to other versions, so repeat until it finds no more.
-        let mut preferred = VersionList::default();
+        let mut preferred = list.clone();
         while !extend(&mut list, &cases, &preferred).is_empty() {
             preferred.clone_from(&list);
         }
@@ -165,7 +168,7 @@ fn every_environment_resolves_to_tested_versions_at_both_ends_of_its_pythons() {
     cases.retain(|case| case.is_end);
     list.clone_from(VersionList::tested());
     let untested = extend(&mut list, &cases, VersionList::tested());
-    assert!(untested.is_empty(), "run `cargo xtask versions`:\n{}", untested.join("\n"));
+    assert!(untested.is_empty(), "run `cargo xtask versions --add`:\n{}", untested.join("\n"));
 }
 
 #[test]
