@@ -371,14 +371,15 @@ pub(super) async fn check_packages(
     if !changed.is_empty() {
         let names = folder::first_names(&changed.into_keys().collect::<Vec<_>>());
         // The output of a Slurm job is read outside of it.
-        let new_name = match (&global.slurm, RunNumber::split(&new.name)) {
+        let label = |run: &str| match (&global.slurm, RunNumber::split(run)) {
             (Some(session), (name, Some(number))) => session.directory.run_name(name, number.0),
-            _ => new.name.clone(),
+            _ => run.to_owned(),
         };
         print_message(printable(&format!(
             "warning: this run did not have the recorded versions of {names}; see `muster diff {} \
-             {new_name}`",
-            record.name
+             {}`",
+            label(&record.name),
+            label(&new.name)
         )));
     }
 }
