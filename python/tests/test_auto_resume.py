@@ -10,7 +10,7 @@ import pytest
 
 from _muster_hooks.auto_resume import record, support
 from _muster_hooks.auto_resume.record import Facts, Record
-from _muster_hooks.auto_resume.timestamps import differs_by_later_time
+from _muster_hooks.auto_resume.timestamps import with_later_times
 from muster import Error
 from muster._patches import replaced
 from muster._ranks import Ranks
@@ -64,11 +64,13 @@ def test_a_folder_is_the_same_if_it_is_named_after_the_time_of_each_start(patter
         return time.strftime(pattern, time.localtime(moment))
 
     earlier = name(saved_at - 86_400)
-    assert differs_by_later_time(name(now), earlier, saved_at)
-    assert not differs_by_later_time(f"{name(now)}-b", earlier, saved_at)
+    assert with_later_times(earlier, name(now), saved_at) == name(now)
+    # Other differences remain, such as the name of a temporary folder.
+    assert with_later_times(f"a/{earlier}", f"b/{name(now)}", saved_at) == f"a/{name(now)}"
+    assert with_later_times(earlier, "out", saved_at) == earlier
     # These name something else, such as the day of the data.
-    assert not differs_by_later_time(name(saved_at - 2 * 86_400), earlier, saved_at)
-    assert not differs_by_later_time(name(now + 86_400), earlier, saved_at)
+    assert with_later_times(earlier, name(saved_at - 2 * 86_400), saved_at) == earlier
+    assert with_later_times(earlier, name(now + 86_400), saved_at) == earlier
 
 
 def test_the_training_of_a_program_that_has_ended_can_be_extended():

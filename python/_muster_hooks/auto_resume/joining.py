@@ -41,7 +41,7 @@ from .record import (
     fixed_interval,
 )
 from .support import notify, refuse
-from .timestamps import differs_by_later_time
+from .timestamps import with_later_times
 
 FOLDER_VARIABLE = "MUSTER_CHECKPOINT_FOLDER"
 # It has the rank that has begun to verify, whose child processes need not do that again.
@@ -251,8 +251,8 @@ def _find(own: Record, ranks: Ranks) -> Training | None:
 
         saved = Record.load(resume)
         has_other_command, has_ended = _compare_programs(resume, session.selection.identity)
-        if saved and _has_new_timestamp(own, saved, resume):
-            saved.facts = replace(saved.facts, folder=own.facts.folder)
+        if saved:
+            saved.facts = replace(saved.facts, folder=_folder_at_this_start(own, saved, resume))
         is_continued = saved and continues(own, saved, has_other_command, has_ended)
         if values_of_all_ranks(is_continued)[0] and saved:
             which = f"training {own.call + 1} of this process" if own.call else "the training"
@@ -262,12 +262,12 @@ def _find(own: Record, ranks: Ranks) -> Training | None:
         others.append(f"{resume.folder.parent.name} {describe_difference(own, saved)}")
 
 
-def _has_new_timestamp(own: Record, saved: Record, resume: Checkpoint) -> bool:
-    """Whether the script has named the same output folder after the time of this start."""
+def _folder_at_this_start(own: Record, saved: Record, resume: Checkpoint) -> str:
+    """Returns the saved output folder as a script names it that uses the time of each start."""
     description = read_description(resume.folder)
     if not description:
-        return False
-    return differs_by_later_time(own.facts.folder, saved.facts.folder, description["written"])
+        return saved.facts.folder
+    return with_later_times(saved.facts.folder, own.facts.folder, description["written"])
 
 
 def _compare_programs(resume: Checkpoint, identity: dict[str, Any]) -> tuple[bool, bool]:

@@ -14,14 +14,17 @@ _TIMESTAMP = re.compile(
 _TOLERANCE_SECONDS = 60
 
 
-def differs_by_later_time(name: str, earlier_name: str, since: float) -> bool:
-    """Whether two names differ only in timestamps, and `name` has one from `since` until now."""
-    if _TIMESTAMP.sub("\0", name) != _TIMESTAMP.sub("\0", earlier_name):
-        return False
+def with_later_times(earlier_name: str, name: str, since: float) -> str:
+    """Gives `earlier_name` those timestamps of `name` that are from `since` until now."""
     first, last = since - _TOLERANCE_SECONDS, time.time() + _TOLERANCE_SECONDS
-    pairs = zip(_TIMESTAMP.finditer(name), _TIMESTAMP.finditer(earlier_name))
-    changed = [own for own, earlier in pairs if own[0] != earlier[0]]
-    return all(any(first <= moment <= last for moment in _moments(it)) for it in changed)
+    timestamps = _TIMESTAMP.finditer(name)
+
+    def renewed(earlier: re.Match[str]) -> str:
+        own = next(timestamps, earlier)
+        is_later = any(first <= moment <= last for moment in _moments(own))
+        return own[0] if is_later else earlier[0]
+
+    return _TIMESTAMP.sub(renewed, earlier_name)
 
 
 def _moments(match: re.Match[str]) -> list[float]:
