@@ -123,6 +123,25 @@ fn a_private_tmp_names_what_it_hides_and_is_restored_only_for_a_program_that_res
 }
 
 #[test]
+#[ignore = "verify: needs root"]
+fn a_private_tmp_shows_what_the_own_environment_imports() {
+    if !rustix::process::geteuid().is_root() {
+        return skip!(Machine, "only root gives a replica its own /tmp");
+    }
+    let folders = [(); 3].map(|()| tempfile::tempdir_in("/tmp").unwrap());
+    let [listed, mapped, other] = folders.each_ref().map(|folder| folder.path().display());
+    let fit = format!("import listed, os; print([*map(os.path.exists, ['{mapped}', '{other}'])])");
+    let project = Project::new("fit.py", &fit);
+    let script = format!(
+        "python3 -m venv --without-pip ../env; site=$(echo ../env/lib/python3*/site-packages)
+        touch {listed}/listed.py; echo {listed} >$site/listed.pth
+        echo \"MAPPING = {{'model': '{mapped}'}}\" >$site/__editable___model_finder.py
+        muster run --python ../env -- python fit.py; muster run --from fit"
+    );
+    assert_eq!(shell(&project, &script).stdout, "[worker-0] [True, False]\n".repeat(2));
+}
+
+#[test]
 fn a_repetition_reads_the_data_behind_a_link_that_its_run_wrote_through() {
     let project = Project::new("fit.sh", "echo $(ls out) $(cat out/data/rows); echo 1 >out/model");
     shell(&project, "mkdir -p ../disk/data; echo rows >../disk/data/rows; ln -s ../disk out");

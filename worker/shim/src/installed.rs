@@ -26,6 +26,28 @@ pub struct SearchPath {
 /// Describes the installation of an interpreter. Returns `None` if it cannot be read completely, or
 /// if the program is only a wrapper.
 pub fn python_at(interpreter: &Path, search: &SearchPath) -> Option<Python> {
+    let (mut python, folders) = find_folders(interpreter, search)?;
+    for folder in folders.iter().filter(|folder| folder.is_dir()) {
+        add_packages(folder, search, &mut python).ok()?;
+    }
+    (python.packages.len() <= MAX_PACKAGES).then_some(python)
+}
+
+/// Returns the folders from which the Python of a virtual environment imports, or none if it cannot
+/// be read. They include those of `.pth` files and of editable installs.
+pub(crate) fn imported_folders(environment: &Path) -> Vec<PathBuf> {
+    let found = find_folders(&environment.join("bin/python"), &SearchPath::default());
+    let Some((_, mut folders)) = found else { return Vec::new() };
+    let files = folders.iter().filter_map(|folder| sorted_entries(folder).ok()).flatten();
+    let hooks: Vec<String> =
+        files.filter(|file| is_import_hook(file)).filter_map(|file| read(&file)).collect();
+    let mapped = hooks.iter().flat_map(|hook| mapping(hook));
+    folders.extend(mapped.map(|[_, path]| PathBuf::from(path)));
+    folders
+}
+
+/// Returns an installation without its packages, and the folders that may contain them.
+fn find_folders(interpreter: &Path, search: &SearchPath) -> Option<(Python, Vec<PathBuf>)> {
     let real = fs::canonicalize(interpreter).ok()?;
     let prefix = interpreter.parent()?.parent()?;
     let settings = read(&prefix.join("pyvenv.cfg"));
@@ -58,12 +80,7 @@ pub fn python_at(interpreter: &Path, search: &SearchPath) -> Option<Python> {
             add_site(prefix.join(site), &mut folders).ok()?;
         }
     }
-
-    let mut python = Python { version, ..Python::default() };
-    for folder in folders.iter().filter(|folder| folder.is_dir()) {
-        add_packages(folder, search, &mut python).ok()?;
-    }
-    (python.packages.len() <= MAX_PACKAGES).then_some(python)
+    Some((Python { version, ..Python::default() }, folders))
 }
 
 fn first_numbers(version: &str, count: usize) -> String {
@@ -144,7 +161,7 @@ fn editable_folders(site: &Path, metadata: &Path) -> Option<Vec<String>> {
         let text = || read(&site.join(file)).unwrap_or_default();
         if Path::new(file).extension().is_some_and(|it| it == "pth") {
             folders.extend(text().lines().filter(|it| it.starts_with('/')).map(str::to_owned));
-        } else if file.starts_with("__editable__") && file.ends_with("_finder.py") {
+        } else if is_import_hook(file.as_ref()) {
             folders.extend(mapped_folders(&text()).unwrap_or_default());
         }
     }
@@ -152,16 +169,26 @@ fn editable_folders(site: &Path, metadata: &Path) -> Option<Vec<String>> {
     Some(folders)
 }
 
-/// Reads the import hook of setuptools, which has a line such as `MAPPING = {'a': '/project/a'}`.
-/// Returns `None` if a folder does not have the name of its package, and so needs the hook.
-fn mapped_folders(finder: &str) -> Option<Vec<String>> {
-    let line = finder.lines().find(|line| line.starts_with("MAPPING"))?;
+fn is_import_hook(file: &Path) -> bool {
+    let name = file.file_name().and_then(|name| name.to_str());
+    name.is_some_and(|name| name.starts_with("__editable__") && name.ends_with("_finder.py"))
+}
+
+/// Returns the packages and their paths in the import hook of setuptools, which has a line such as
+/// `MAPPING = {'a': '/project/a'}`.
+fn mapping(finder: &str) -> Vec<[&str; 2]> {
+    let line = finder.lines().find(|line| line.starts_with("MAPPING")).unwrap_or_default();
     let quoted: Vec<&str> = line.split('\'').skip(1).step_by(2).collect();
-    let (pairs, _) = quoted.as_chunks::<2>();
-    let folder_of = |[package, path]: &[&str; 2]| {
+    quoted.as_chunks().0.to_vec()
+}
+
+/// Returns the folders that replace an import hook, or `None` if a folder does not have the name of
+/// its package, and so needs the hook.
+fn mapped_folders(finder: &str) -> Option<Vec<String>> {
+    let folder_of = |[package, path]: [&str; 2]| {
         path.strip_suffix(&format!("/{}", package.replace('.', "/"))).map(str::to_owned)
     };
-    pairs.iter().map(folder_of).collect()
+    mapping(finder).into_iter().map(folder_of).collect()
 }
 
 /// Conda's packages name the folder in which they were built, although an index has them.

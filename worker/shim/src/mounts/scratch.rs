@@ -3,8 +3,8 @@
 //!
 //! Paths below `/tmp` or `/dev/shm` that the manifest, the agent or the job's environment mention
 //! stay visible, such as working directories, data, caches and sockets. So do the targets of a
-//! project's links. Ranks of a gang keep the host's `/dev/shm`, because NCCL and gloo use it
-//! between the replicas on one node.
+//! project's links, and the folders that the user's own environment imports. Ranks of a gang keep
+//! the host's `/dev/shm`, because NCCL and gloo use it between the replicas on one node.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
@@ -21,6 +21,7 @@ use nix::mount::{MsFlags, mount};
 use super::Need;
 use super::table::{Bind, MountTable};
 use crate::failure::Failure;
+use crate::installed::imported_folders;
 use crate::record::{Launch, MOUNTS_DIR, OVERLAYS_DIR};
 use crate::termination_log;
 
@@ -86,7 +87,10 @@ impl Scratch {
             && launch.isolation.is_none()
             && let Some(project) = &launch.spec.submit_dir
         {
-            for target in link_targets(project.as_ref()) {
+            let environment = pod.options().virtual_environment().map(Path::new);
+            let imported = environment.into_iter().flat_map(imported_folders);
+            for target in link_targets(project.as_ref()).into_iter().chain(imported) {
+                let target = without_parent_steps(&target);
                 let entries = directories.clone().filter_map(|it| entry_with(it, &target));
                 visible.extend(entries.filter(|entry| entry.exists()));
             }
@@ -396,8 +400,7 @@ fn entry_with(directory: &str, path: &Path) -> Option<PathBuf> {
 /// followed, because one may lead to a file system that hangs.
 fn link_targets(project: &Path) -> Vec<PathBuf> {
     let target = |link: PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
-    let targets = shallow_links(project, |_| false).into_iter().filter_map(target);
-    targets.map(|target| without_parent_steps(&target)).collect()
+    shallow_links(project, |_| false).into_iter().filter_map(target).collect()
 }
 
 /// Removes each `..` from a path, together with the name before it.
