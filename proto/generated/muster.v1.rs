@@ -305,6 +305,9 @@ pub struct MoveDataRequest {
 pub struct MoveDataReply {
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
+    /// Whether the target has its own copy, so that the files go into its subdirectory moved-from-NODE.
+    #[prost(bool, tag = "2")]
+    pub is_nested: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteDataRequest {

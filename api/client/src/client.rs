@@ -95,6 +95,7 @@ macro_rules! call_until {
 
 mod data_sets;
 mod job_changes;
+mod node_data;
 mod outputs;
 mod people;
 mod run_records;
@@ -426,51 +427,6 @@ impl Client {
             }
             Ok(expired)
         })
-    }
-
-    /// Lists the data on the nodes' disks.
-    ///
-    /// # Errors
-    /// If the call fails or is refused.
-    pub async fn data(&self, request: api::ListDataRequest) -> Result<api::ListDataReply, Error> {
-        with_retries!(self, |address, service: muster| async {
-            let mut service = service;
-            let mut chunks = service.list_data(request.clone()).await?.into_inner();
-            let mut reply = api::ListDataReply::default();
-            while let Some(chunk) = chunks.message().await? {
-                reply.nodes.extend(chunk.nodes);
-                reply.items.extend(chunk.items);
-                reply.coordinator = reply.coordinator.or(chunk.coordinator);
-            }
-            Ok(reply)
-        })
-    }
-
-    /// Deletes what nothing needs from the caches of the coordinator and the nodes.
-    ///
-    /// # Errors
-    /// If the caller is no admin, or the coordinator is older than 0.7.
-    pub async fn clean_caches(&self) -> Result<Vec<api::CleanedCaches>, Error> {
-        let request = api::CleanCachesRequest {};
-        call!(self, folders, clean_caches, request).map(|reply| reply.machines)
-    }
-
-    /// Starts to move data to another node, and returns that node's name.
-    ///
-    /// # Errors
-    /// If the call fails or is refused.
-    pub async fn move_data(&self, request: api::MoveDataRequest) -> Result<String, Error> {
-        call!(self, muster, move_data, request).map(|reply| reply.target)
-    }
-
-    /// Deletes the copies of some data on these nodes.
-    ///
-    /// # Errors
-    /// If the call fails or is refused.
-    pub async fn delete_data(&self, data: api::DataName, nodes: Vec<String>) -> Result<(), Error> {
-        let request =
-            api::DeleteDataRequest { data: Some(data), nodes, request_id: new_request_id() };
-        call!(self, muster, delete_data, request).map(|_| ())
     }
 
     /// Changes the versions or aliases of a model. The call has no timeout, because it may copy

@@ -130,18 +130,17 @@ impl Moves {
             let next = self.waiting.iter().position(is_free);
             let Some(mut item) = next.and_then(|index| self.waiting.remove(index)) else { break };
 
-            let occupied = nodes_with_own_files(client, &item, targets).await?;
             let request = api::MoveDataRequest {
                 data: item.data.clone(),
                 node: item.node.clone(),
                 targets: targets.to_vec(),
             };
-            match client.move_data(request).await {
-                Ok(target) => {
+            match client.start_move(request).await {
+                Ok(api::MoveDataReply { target, is_nested }) => {
                     let size = size(&item);
                     status_bar
                         .print_message(&format!("moving {} ({size}) to {target}", describe(&item)));
-                    if occupied.contains(&target) {
+                    if is_nested {
                         status_bar.print_message(&format!(
                             "warning: {target} has its own {}, so these files go into a new folder \
                              moved-from-{} in it, where jobs do not look for them",
@@ -192,23 +191,6 @@ impl Moves {
         let left = counted(self.running.len() + self.waiting.len(), "item");
         format!("moved {} of {}; {left} left", human_size(done), human_size(total))
     }
-}
-
-/// Returns the `targets` on which a home or a claim would become a subdirectory.
-async fn nodes_with_own_files(
-    client: &Client,
-    item: &api::DataItem,
-    targets: &[String],
-) -> Result<Vec<String>, Error> {
-    let replaces_empty_copy = match kind(item) {
-        Some(DataKind::Claim) => !item.is_secondary,
-        Some(DataKind::Home) => false,
-        _ => return Ok(Vec::new()),
-    };
-    let mut copies = list(client, targets, false).await?.items;
-    copies.retain(|copy| copy.data == item.data && copy.state() == State::Present);
-    copies.retain(|copy| !(replaces_empty_copy && copy.bytes == Some(0)));
-    Ok(copies.into_iter().map(|copy| copy.node).collect())
 }
 
 pub(crate) fn kind(item: &api::DataItem) -> Option<DataKind> {

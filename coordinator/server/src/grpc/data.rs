@@ -244,10 +244,12 @@ pub(super) async fn start_move(
     let (targets, key) = found.map_err(|reason| status_of(&DriverError::Rejected(reason)))?;
     submit(context, &[], DataCommand::StartMove { key: key.clone(), targets }).await?;
 
-    let target = context
-        .driver
-        .read_applied(|state| Some(item(state, &key, state.tables().data.get(&key)?).target));
-    Ok(wire::MoveDataReply { target: target.unwrap_or_default() })
+    let reply = context.driver.read_applied(|state| {
+        let record = state.tables().data.get(&key)?;
+        let target = item(state, &key, record).target;
+        Some(wire::MoveDataReply { target, is_nested: state.is_being_nested(&key) })
+    });
+    Ok(reply.unwrap_or_default())
 }
 
 /// Orders the named nodes, or all, so that those come first on which the same jobs can run.

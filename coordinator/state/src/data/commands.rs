@@ -313,6 +313,17 @@ impl State {
         }
     }
 
+    /// Whether this is a home or a claim on its way into a subdirectory of the target's own copy.
+    pub fn is_being_nested(&self, key: &DataKey) -> bool {
+        let data = &self.tables().data;
+        let Some(DataPhase::Moving { to, .. }) = data.get(key).map(|record| &record.phase) else {
+            return false;
+        };
+        matches!(key.kind, DataKind::Home | DataKind::Claim)
+            && data.get(&key.at(self.place_of(key.kind, *to))).is_some()
+            && self.may_nest(key, *to)
+    }
+
     /// Returns the node of data that nothing can write to during a move.
     fn movable_source(&self, key: &DataKey) -> Result<&Node, DataRefusal> {
         let id = match key.place {

@@ -257,7 +257,22 @@ fn a_claim_that_became_per_node_can_be_moved_to_a_node_with_its_own_copy() {
     assert!(!world.state.may_nest(&key(nodes[0]), nodes[1]));
 
     annotate_as_per_node(&mut world);
-    assert!(world.state.may_nest(&key(nodes[0]), nodes[1]));
+    start_move(&mut world, nodes[0], nodes[1]).unwrap();
+    assert!(world.state.is_being_nested(&key(nodes[0])));
+}
+
+#[test]
+fn a_per_node_claim_is_nested_in_an_empty_copy_but_not_on_a_node_without_one() {
+    for has_copy in [false, true] {
+        let (mut world, nodes) = listed_world(&[1, 1]);
+        annotate_as_per_node(&mut world);
+        list(&mut world, nodes[0], Some(4096));
+        if has_copy {
+            list(&mut world, nodes[1], Some(0));
+        }
+        start_move(&mut world, nodes[0], nodes[1]).unwrap();
+        assert_eq!(world.state.is_being_nested(&key(nodes[0])), has_copy);
+    }
 }
 
 #[test]
