@@ -50,21 +50,26 @@ impl Drop for ProbeFile {
     }
 }
 
-/// Whether [`is_shared`] can leave its probe in a directory.
-pub(crate) fn is_writable(directory: &Path) -> bool {
-    ProbeFile::create(directory).is_some()
-}
-
-/// Returns whether all nodes share a directory of this machine.
-///
-/// The result decides where a run writes, so silence does not count as an answer.
+/// Returns whether all nodes share a directory of this machine. One that cannot be written to
+/// counts as not shared, and is uploaded.
 pub(crate) async fn is_shared(
     client: &Client,
     namespace: &str,
     directory: &Path,
 ) -> Result<bool, Failure> {
-    // A directory that cannot be written to counts as not shared, and is uploaded.
-    let Some(probe) = ProbeFile::create(directory) else { return Ok(false) };
+    Ok(probe_sharing(client, namespace, directory).await?.unwrap_or(false))
+}
+
+/// Returns whether all nodes share a directory of this machine, or `None` if it cannot be written
+/// to.
+///
+/// The result decides where a run writes, so silence does not count as an answer.
+pub(crate) async fn probe_sharing(
+    client: &Client,
+    namespace: &str,
+    directory: &Path,
+) -> Result<Option<bool>, Failure> {
+    let Some(probe) = ProbeFile::create(directory) else { return Ok(None) };
     let path = probe.0.to_string_lossy().into_owned();
     let request = api::FindFileRequest { path, namespace: namespace.to_owned() };
     let started = Instant::now();
@@ -72,12 +77,12 @@ pub(crate) async fn is_shared(
     loop {
         let found = match client.find_file(request.clone()).await {
             // Older coordinators do not store folders, so assume that the directory is shared.
-            Err(error) if error.is_unimplemented() => return Ok(true),
+            Err(error) if error.is_unimplemented() => return Ok(Some(true)),
             found => found?,
         };
         let is_lacking = found.with as usize + found.silent.len() < found.nodes as usize;
         if is_lacking || found.silent.is_empty() {
-            return Ok(found.with > 0 && !is_lacking);
+            return Ok(Some(found.with > 0 && !is_lacking));
         }
 
         let silent = first_names(&found.silent);
@@ -89,7 +94,7 @@ pub(crate) async fn is_shared(
                 "warning: there is no answer from {silent}, so {directory} counts as \
                  {assumption}; check that with `muster nodes`"
             ));
-            return Ok(is_shared);
+            return Ok(Some(is_shared));
         }
         if !std::mem::replace(&mut has_announced, true) {
             print_message(format!("waiting for an answer from {silent} about {directory}"));

@@ -202,9 +202,9 @@ async fn has_own_environment(
     if now.as_ref() != python_of(record) {
         return Ok(false);
     }
+    let is_shared = folder::probe_sharing(client, &global.namespace, &own).await?;
     // A Slurm site provides its read-only environments on all nodes, as the run has assumed too.
-    let is_of_site = global.slurm.is_some() && !folder::is_writable(&own);
-    Ok(is_of_site || folder::is_shared(client, &global.namespace, &own).await?)
+    Ok(is_shared.unwrap_or(global.slurm.is_some()))
 }
 
 /// Returns the digest of the recorded code, with the `links` to the paths of `--share`.
