@@ -10,9 +10,9 @@
 //! ```
 
 use std::collections::HashSet;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
@@ -45,11 +45,9 @@ impl Store {
     /// If they cannot be created.
     pub fn open(root: &Path) -> Result<Self, Error> {
         // The store holds users' code, which may contain secrets.
-        let mut private = DirBuilder::new();
-        private.mode(0o700).recursive(true);
         for folder in ["parts", "folders", "kept", "new", "ready"] {
             let folder = root.join(folder);
-            private.create(&folder).map_err(Error::io(&folder))?;
+            muster_disk::create_private_dir(&folder).map_err(Error::io(&folder))?;
         }
         Ok(Self { root: root.to_owned() })
     }

@@ -415,8 +415,8 @@ fn terminate(data: &Path) -> Result<Option<u32>, Failure> {
 /// Creates a directory that only its owner can access, or removes the permissions of others. The
 /// state contains manifests, which may contain secrets.
 pub fn make_private(path: &Path) -> io::Result<()> {
-    use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    muster_disk::create_private_dir(path)?;
     let metadata = fs::metadata(path)?;
     if metadata.uid() != rustix::process::geteuid().as_raw() {
         let message = format!(

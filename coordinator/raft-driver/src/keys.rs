@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_disk::{Durability, write_atomic_private};
@@ -183,7 +183,7 @@ impl KeyDirectory {
     /// The directory cannot be written.
     pub fn store(&self, key: &Key) -> Result<(), KeyError> {
         if !self.0.is_dir() {
-            let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.0);
+            let created = muster_disk::create_private_dir(&self.0);
             // The directory's own name must be as durable as the key in it.
             let synced = created.and_then(|()| File::open(self.0.join(".."))?.sync_all());
             synced.map_err(file_error(&self.0))?;

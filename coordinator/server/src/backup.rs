@@ -143,7 +143,7 @@ pub async fn restore(
         return Err(Error::MembersRunning(running_members.join(" and ")));
     }
 
-    create_private_dir(data).map_err(data_error)?;
+    muster_disk::create_private_dir(data).map_err(data_error)?;
     // Until the member exists, an interrupted restore can be repeated.
     let versions = Versions { storage, cluster: header.cluster.clone(), key: options.key.cloned() };
     let unreadable_versions = load_versions(&versions, &state, data).await?;
@@ -239,11 +239,6 @@ fn create_member(
 /// Returns an id that no old member had, so that none of their Raft messages is taken for its own.
 fn new_member_id(state: &State) -> u64 {
     (state.meta().last_member.0 / MEMBER_GAP + 1) * MEMBER_GAP + 1
-}
-
-fn create_private_dir(path: &Path) -> std::io::Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 #[cfg(test)]

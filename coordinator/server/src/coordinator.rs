@@ -187,7 +187,7 @@ impl Coordinator {
         let grpc = listen(config.grpc, "--listen").await?;
         let http = listen(config.http, "--http-listen").await?;
         let data_error = |source| Error::Data { path: config.data.display().to_string(), source };
-        create_private_dir(&config.data).map_err(data_error)?;
+        muster_disk::create_private_dir(&config.data).map_err(data_error)?;
         backup::finish_interrupted_recovery(&config.data).map_err(data_error)?;
 
         let token = if config.is_tls() {
@@ -261,10 +261,4 @@ where
 pub(crate) async fn listen(address: SocketAddr, flag: &'static str) -> Result<TcpListener, Error> {
     let bound = TcpListener::bind(address).await;
     bound.map_err(|source| Error::Listen { address, flag, source })
-}
-
-/// Creates a directory that only its owner can access.
-fn create_private_dir(path: &std::path::Path) -> std::io::Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

@@ -8,6 +8,7 @@ mod cache;
 mod links;
 mod locked;
 mod pool;
+mod private;
 mod proc;
 mod read;
 mod report;
@@ -21,6 +22,7 @@ pub use cache::{Cache, Entry, assign_shared_sizes};
 pub use links::shallow_links;
 pub use locked::LockedFile;
 pub use pool::{Pool, PooledCache, shrink};
+pub use private::create_private_dir;
 pub use proc::{ProcessStat, boot_id};
 pub use read::{
     entries, metadata_optional, optional, parse_optional, read_optional, read_text_optional,

@@ -2,7 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use muster_disk::{Durability, write_atomic_private, write_reserved};
@@ -108,7 +108,7 @@ pub(crate) fn write_renewable(path: &Path, content: &str) -> Result<(), Error> {
 
 fn create_folder_of(path: &Path) -> Result<(), Error> {
     let folder = path.parent().unwrap_or(Path::new("."));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed(folder))
+    muster_disk::create_private_dir(folder).map_err(failed(folder))
 }
 
 #[cfg(test)]

@@ -13,8 +13,7 @@
 
 use std::cell::Cell;
 use std::collections::HashSet;
-use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -95,11 +94,9 @@ impl Store {
     /// Opens a store, creating its directory if necessary.
     pub fn open(root: &Path) -> Result<Self, Error> {
         // Keep the store private, because images can contain setuid programs.
-        let mut private = DirBuilder::new();
-        private.mode(0o700).recursive(true);
         for folder in ["layers", "images", "names", "parts", "recent", "locks", "trash"] {
             let folder = root.join(folder);
-            private.create(&folder).map_err(Error::io("create", &folder))?;
+            muster_disk::create_private_dir(&folder).map_err(Error::io("create", &folder))?;
         }
         let root = fs::canonicalize(root).map_err(Error::io("find", root))?;
         Ok(Self { root, archive: None, uses_workers: false, audience: None })

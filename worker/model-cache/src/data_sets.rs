@@ -28,7 +28,7 @@ use muster_proto::v1::DataSetId;
 use serde::{Deserialize, Serialize};
 
 pub use self::incoming::{Incoming, Reservation, Reserved};
-use crate::store::{CacheLock, FILES_DIR, Store, create_private};
+use crate::store::{CacheLock, FILES_DIR, Store};
 
 const INDEX_FILE: &str = "index";
 const SIZES_FILE: &str = "sizes";
@@ -177,7 +177,7 @@ impl Slot {
         });
 
         if let Err(Error::Files(sets::Error::Changed(_) | sets::Error::DamagedIndex)) = sent {
-            create_private(&self.store.path("partial"))?;
+            muster_disk::create_private_dir(&self.store.path("partial"))?;
             fs::rename(self.entry(), self.partial())?;
         }
         sent

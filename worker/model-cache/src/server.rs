@@ -16,7 +16,7 @@ use crate::inspect::{Inspection, Rules};
 use crate::language::{Engine, VLLM_CUDA, argument_for_vllm, names_file_in};
 use crate::predictor;
 use crate::provide::Error;
-use crate::store::{Store, create_private};
+use crate::store::Store;
 
 /// The prefix of the names under which the image map has an environment for each format.
 const ENVIRONMENT_PREFIX: &str = "muster.dev/servers";
@@ -107,7 +107,7 @@ pub(crate) fn install(store: &Store) -> io::Result<PathBuf> {
         for path in [files.join(SERVER_PACKAGE), files.clone()] {
             fs::set_permissions(path, Permissions::from_mode(0o755))?;
         }
-        create_private(&store.path("servers"))?;
+        muster_disk::create_private_dir(&store.path("servers"))?;
         muster_disk::sync_file_system(&files)?;
         fs::rename(files, &folder)?;
     }

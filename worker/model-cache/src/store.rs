@@ -15,9 +15,9 @@
 //! A KEY is the digest of the address, the credentials and the version of a model. Only a request
 //! with the same credentials therefore finds it.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -167,7 +167,7 @@ impl Store {
 
     /// Keeps the files of a failed download for the next attempt.
     pub(crate) fn keep_partial(&self, staging: &Staging, key: Digest) -> io::Result<()> {
-        create_private(&self.path("partial"))?;
+        muster_disk::create_private_dir(&self.path("partial"))?;
         sync_file_system(&staging.entry())?;
         File::open(staging.entry())?.touch(SystemTime::now())?;
         fs::rename(staging.entry(), self.path("partial").join(key.digits()))
@@ -190,7 +190,7 @@ impl Store {
     pub(crate) fn stage(&self, key: Digest) -> io::Result<Staging> {
         let path = self.path("staging").join(key.digits());
         loop {
-            create_private(&path)?;
+            muster_disk::create_private_dir(&path)?;
             let lock = match File::open(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 opened => opened?,
@@ -209,8 +209,8 @@ impl Store {
 
     /// Makes a directory the entry of a key, which the caller has staged.
     pub(crate) fn commit_directory(&self, entry: &Path, key: Digest) -> io::Result<CacheLock> {
-        create_private(&entry.join(USERS_DIR))?;
-        create_private(&self.path("entries"))?;
+        muster_disk::create_private_dir(&entry.join(USERS_DIR))?;
+        muster_disk::create_private_dir(&self.path("entries"))?;
         // After a power cut, an entry must not hold empty files.
         sync_file_system(entry)?;
         let lock = File::open(entry)?;
@@ -240,7 +240,7 @@ impl ContentFile {
 }
 
 fn write(path: &Path, text: &str) -> io::Result<()> {
-    create_private(path.parent().unwrap_or(path))?;
+    muster_disk::create_private_dir(path.parent().unwrap_or(path))?;
     write_atomic_private(path, text.as_bytes(), Durability::Buffered)
 }
 
@@ -350,10 +350,6 @@ fn is_at(directory: &File, path: &Path) -> bool {
 pub(crate) fn age(path: &Path) -> Duration {
     let modified = path.symlink_metadata().and_then(|found| found.modified());
     modified.ok().and_then(|time| SystemTime::now().duration_since(time).ok()).unwrap_or_default()
-}
-
-pub(crate) fn create_private(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_disk::{Durability, write_reserved};
@@ -122,7 +122,7 @@ pub fn directory_for_joining(data: PathBuf) -> PathBuf {
 }
 
 fn record_if_first(data: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(data)?;
+    muster_disk::create_private_dir(data)?;
     let file = tempfile::NamedTempFile::new_in(data)?;
     fs::write(&file, serde_json::to_vec(&Host::own(data)?)?)?;
     file.persist_noclobber(data.join(HOST_FILE))?;

@@ -1,9 +1,8 @@
 //! A command's use of its Slurm job's daemons.
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -77,7 +76,7 @@ impl Session {
         make_private(&self.directory.path).map_err(not_started)?;
         // The agents build environments there, which may contain the user's own packages.
         let shared = default_data_dir()?;
-        DirBuilder::new().recursive(true).mode(0o700).create(shared).map_err(not_started)?;
+        muster_disk::create_private_dir(&shared).map_err(not_started)?;
         let _lock = self.lock(LOCK_FILE)?;
         let (endpoint, is_new) = match self.running_endpoint()? {
             Some(endpoint) => (endpoint, false),

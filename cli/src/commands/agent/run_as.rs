@@ -4,7 +4,6 @@
 //! environments runs their code.
 
 use std::ffi::CString;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use muster_agent::agent::isolation;
@@ -79,10 +78,7 @@ pub(super) fn become_user(user: &User, data: &Path) -> Result<(), Failure> {
         )
     };
     if !data.exists() {
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(data)
+        muster_disk::create_private_dir(data)
             .map_err(|error| failed(&data.display().to_string(), &error))?;
         chown(data, Some(user.uid), Some(user.gid)).map_err(|error| failed("chown", &error))?;
     }

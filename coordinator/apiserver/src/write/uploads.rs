@@ -5,9 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +48,7 @@ impl Uploads {
     pub fn record(&self, folder: &str, namespace: &Namespace) -> io::Result<()> {
         let digits = digits_in(folder).ok_or(io::ErrorKind::InvalidInput)?;
         let directory = self.directory.join(&digits);
-        DirBuilder::new().mode(0o700).recursive(true).create(&directory)?;
+        muster_disk::create_private_dir(&directory)?;
         File::create(directory.join(namespace.as_str()))?;
 
         // Counting the records takes long, so it is done for one folder in 256.

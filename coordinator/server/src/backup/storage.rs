@@ -16,8 +16,8 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::encode_chunks;
 use super::encryption::{BackupKey, encrypt_chunks};
-use super::{create_private_dir, encode_chunks};
 
 const EXTENSION: &str = ".backup";
 /// The number of chunks that are encoded ahead of an upload.
@@ -169,7 +169,7 @@ impl Storage {
             Self::Folder(folder) => folder.join(name),
         };
         let writing = spawn_blocking(move || {
-            path.parent().map_or(Ok(()), create_private_dir)?;
+            path.parent().map_or(Ok(()), muster_disk::create_private_dir)?;
             muster_disk::write_atomic_private(&path, &bytes, muster_disk::Durability::Synced)
         });
         writing.await?
@@ -248,7 +248,7 @@ async fn upload(
 }
 
 fn write_file(folder: &Path, name: &BackupName, source: &BackupSource) -> io::Result<()> {
-    create_private_dir(folder)?;
+    muster_disk::create_private_dir(folder)?;
     let BackupName { cluster, epoch, member, .. } = name;
     let temporary = folder.join(format!(".{cluster}-epoch{epoch}-member{member}-new"));
     write_private(&temporary, source.chunks(cluster))

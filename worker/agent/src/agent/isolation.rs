@@ -1,8 +1,8 @@
 //! Makes an agent's data directory ready for isolating users.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
+use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use muster_privileges::ownership;
@@ -57,7 +57,7 @@ pub fn prepare_directory(data: &Path, agent: &Path) -> Result<PathBuf, Error> {
     let failed = |source| Error::Io { path: data.to_owned(), source };
     // Accounts must be able to read the tools and layers that the agent writes for them.
     rustix::process::umask(Mode::from_raw_mode(0o022));
-    DirBuilder::new().recursive(true).mode(0o700).create(data).map_err(failed)?;
+    muster_disk::create_private_dir(data).map_err(failed)?;
     let data = fs::canonicalize(data).map_err(failed)?;
     if fs::metadata(&data).map_err(failed)?.uid() == 0 {
         return Ok(data);

@@ -10,10 +10,10 @@
 //! disk: a copy that was not there before a power cut has another boot's id, and is made again.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
@@ -298,7 +298,7 @@ impl StepFolders {
         let parent = path.clone();
         let torn = files.clone();
         let prepare = move || {
-            DirBuilder::new().mode(0o700).recursive(true).create(parent)?;
+            muster_disk::create_private_dir(&parent)?;
             tree::remove(&torn)
         };
         spawn_blocking(prepare).await.map_err(io::Error::from)??;

@@ -6,7 +6,7 @@ use std::path::Path;
 use muster_folders::sets::{Access, Index, Receiver};
 
 use super::{Error, INDEX_FILE, SIZES_FILE, Sizes, Slot};
-use crate::store::{CacheLock, FILES_DIR, Staging, age, create_private};
+use crate::store::{CacheLock, FILES_DIR, Staging, age};
 
 /// How many of the latest other versions are searched for equal files.
 const MAX_DONORS: usize = 8;
@@ -58,7 +58,7 @@ impl Reservation {
         let slot = &self.slot;
         let partial = slot.partial();
         let is_new = !partial.exists();
-        create_private(&partial)?;
+        muster_disk::create_private_dir(&partial)?;
         fs::write(partial.join(INDEX_FILE), index.encoded())?;
         let files = partial.join(FILES_DIR);
         let mut receiver = Receiver::new(index.clone(), files, Path::new(""), Access::ReadOnly)?;

@@ -1,9 +1,9 @@
 //! Mounts the images of a confined replica. Only root can read their layers.
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, fchown};
+use std::os::unix::fs::fchown;
 use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::value_of;
@@ -42,7 +42,7 @@ pub(super) fn mount_all(
         };
         let root = root_of(directory, index);
         let overlays = directory.join(OVERLAYS_DIR);
-        DirBuilder::new().recursive(true).mode(0o700).create(&overlays).map_err(failed)?;
+        muster_disk::create_private_dir(&overlays).map_err(failed)?;
         // An image may contain device files and setuid programs.
         let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
         overlay(image, &root, &overlays.join(index.to_string()), flags)?;

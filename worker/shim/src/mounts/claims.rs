@@ -1,9 +1,9 @@
 //! PersistentVolumeClaims: directories below one root on each node, which may be a shared file
 //! system.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, Permissions};
 use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use muster_model::data::ARTIFACT_CLAIM;
@@ -64,7 +64,7 @@ pub(super) fn directory(
         )));
     }
 
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+    let created = muster_disk::create_private_dir(&path);
     if is_new && launch.isolation.is_some() {
         // The accounts of a namespace share its claims. Another one may have created this claim.
         let _ = fs::set_permissions(&path, Permissions::from_mode(0o2770));

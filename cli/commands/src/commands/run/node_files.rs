@@ -3,9 +3,8 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -144,7 +143,7 @@ async fn save_to(
 ) -> Result<usize, Failure> {
     let room = || {
         // Programs may write secrets.
-        DirBuilder::new().recursive(true).mode(0o700).create(history.files_folder())?;
+        muster_disk::create_private_dir(&history.files_folder())?;
         io::Result::Ok(
             MAX_SAVED_BYTES.saturating_sub(muster_disk::bytes_in(&history.files_folder())?),
         )

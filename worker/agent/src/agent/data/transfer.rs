@@ -380,7 +380,7 @@ impl Layout {
             is_usable = !target.exists() && matches!(sent, Ok(Some(sent)) if sent.uid != 0);
         }
         if is_usable && !self.active_jobs()?.contains(job) {
-            DirBuilder::new().recursive(true).mode(0o700).create(target.with_file_name(""))?;
+            muster_disk::create_private_dir(&target.with_file_name(""))?;
             fs::rename(account, target)?;
         }
 

@@ -30,7 +30,7 @@ use tokio::sync::Notify;
 use tracing::{info, warn};
 
 use self::record::{Layout, Paths, Record};
-use super::directory::{self, DataDirectory};
+use super::directory::DataDirectory;
 use super::folder::NAME_FILE;
 use super::shared::Shared;
 use super::sweep;
@@ -74,7 +74,7 @@ impl Bases {
         layout: fn(PathBuf) -> Layout,
     ) -> io::Result<PathBuf> {
         let mut latest = self.latest.lock();
-        directory::create_private(&paths.bases)?;
+        muster_disk::create_private_dir(&paths.bases)?;
         let base = wanted.find_or_unpack(store, &paths.bases).map_err(io::Error::other)?;
         let name = PathBuf::from(base.file_name().unwrap_or_default());
         paths.write(wanted.name, layout(name.clone()))?;

@@ -29,10 +29,9 @@
 //! orphaned/<name>.<time>/         files that no job accounts for; stay for 30 days
 //! ```
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
@@ -61,7 +60,7 @@ impl DataDirectory {
     /// Opens the directory, and creates it if it is missing.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         for subdirectory in ["replicas", "logs", CLAIMS] {
-            create_private(&path.join(subdirectory))?;
+            muster_disk::create_private_dir(&path.join(subdirectory))?;
         }
         fs::canonicalize(path).map(Self)
     }
@@ -169,11 +168,6 @@ impl DataDirectory {
     }
 }
 
-/// Creates a directory that only its owner may enter.
-pub(super) fn create_private(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
-}
-
 /// The name of a replica's directory.
 pub(super) fn name(spec: &LaunchSpec) -> String {
     format!("{}-{}-{}", spec.job_uid, spec.id.rank, spec.fence)
@@ -210,7 +204,7 @@ mod tests {
     fn a_socket_may_lie_deep() {
         let folder = tempfile::tempdir().unwrap();
         let deep = folder.path().join("x".repeat(100)).join("y".repeat(100));
-        create_private(&deep).unwrap();
+        muster_disk::create_private_dir(&deep).unwrap();
         let listener = listen(&deep).unwrap();
         assert!(connect(&deep).is_ok());
         drop(listener);

@@ -16,7 +16,7 @@ use muster_privileges::{Account, ownership};
 use muster_shim::Failure;
 
 use super::bases::{self, NewCopy};
-use super::directory::{self, DataDirectory};
+use super::directory::DataDirectory;
 use super::shared::{Key, Shared};
 use super::{merge, sweep};
 use crate::runtime::contract::{EventKind, WorkingFolder};
@@ -100,8 +100,8 @@ pub(super) async fn materialize(
             }
 
             // Both directories are removed when the job is forgotten.
-            directory::create_private(&logs)
-                .and_then(|()| directory::create_private(&folder))
+            muster_disk::create_private_dir(&logs)
+                .and_then(|()| muster_disk::create_private_dir(&folder))
                 .map_err(failed)?;
             match previous.as_deref() {
                 None => create(&shared, &task_spec, &name, &target, owner.as_ref())?,

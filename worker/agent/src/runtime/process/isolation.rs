@@ -167,7 +167,7 @@ fn set_personal_variables(node: &mut NodeFacts, account: &Account) {
 }
 
 fn create_home(account: &Account) -> io::Result<()> {
-    directory::create_private(&account.home)?;
+    muster_disk::create_private_dir(&account.home)?;
     lchown(&account.home, Some(account.uid), Some(account.gid))
 }
 

@@ -222,7 +222,7 @@ impl Target {
             Some(current) if current == inside => return Ok(()),
             Some(_) => {}
             None => {
-                directory::create_private(&self.root)?;
+                muster_disk::create_private_dir(&self.root)?;
                 create_readable(&self.root)?;
                 create_readable(&self.replica)?;
             }

@@ -47,7 +47,7 @@ impl KernelCache {
         if launch.containers.iter().all(|plan| plan.engine.is_some()) {
             return Ok(());
         }
-        directory::create_private(&self.root)?;
+        muster_disk::create_private_dir(&self.root)?;
         let _lock = self.lock()?;
         let entry = self.root.join(id_of(launch)?);
         // The private root keeps others out. An image's user is not known yet.

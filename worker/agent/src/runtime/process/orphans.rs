@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use tracing::{info, warn};
 
-use super::directory::{self, DataDirectory};
+use super::directory::DataDirectory;
 use super::shared::Shared;
 use super::sweep;
 
@@ -30,7 +30,7 @@ const EXPIRY_TASK: TaskKind =
 pub(super) fn create_folder(data: &DataDirectory, name: &str) -> io::Result<PathBuf> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let folder = data.path().join(ORPHANS_DIR).join(format!("{name}.{}", now.as_millis()));
-    directory::create_private(&folder)?;
+    muster_disk::create_private_dir(&folder)?;
     Ok(folder)
 }
 

@@ -384,9 +384,9 @@ fn try_create_replica(
 
     // Discard any partial directory left by a killed agent.
     sweep::remove_directory(&path)
-        .and_then(|()| directory::create_private(&path))
+        .and_then(|()| muster_disk::create_private_dir(&path))
         .map_err(|error| failed("the replica's directory", &error))?;
-    directory::create_private(&shared.data.logs_of(&spec.job_uid))
+    muster_disk::create_private_dir(&shared.data.logs_of(&spec.job_uid))
         .map_err(|error| failed("the job's log directory", &error))?;
 
     let limits: Vec<Limits> = containers(&spec.role.pod).map(Limits::of).collect();

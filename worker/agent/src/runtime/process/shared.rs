@@ -148,7 +148,8 @@ impl Shared {
         let lock = acquire_lock(&data).await?;
         if config.isolates_users {
             let path = data.accounts();
-            directory::create_private(&path).map_err(|source| Error::Directory { path, source })?;
+            muster_disk::create_private_dir(&path)
+                .map_err(|source| Error::Directory { path, source })?;
         }
 
         if let Err(error) = data.remove_old_module() {

@@ -13,7 +13,7 @@ use muster_privileges::{Account, ownership};
 use muster_shim::Failure;
 
 use super::shared::{Key, Shared};
-use super::{directory, sweep};
+use super::sweep;
 
 /// If the pod has a trial folder, creates it unless it exists, and points the volume to it. The
 /// folder belongs to `account`, if there is one.
@@ -59,9 +59,9 @@ fn fill(
     let staged = staging.join("folder");
 
     // The job's folders are removed together with its logs.
-    directory::create_private(&shared.data.logs_of(&spec.job_uid))
+    muster_disk::create_private_dir(&shared.data.logs_of(&spec.job_uid))
         .and_then(|()| sweep::remove_directory(&staging))
-        .and_then(|()| directory::create_private(&staged))
+        .and_then(|()| muster_disk::create_private_dir(&staged))
         .map_err(failed)?;
 
     if spec.role.pod.options().parent_job().is_some() {

@@ -281,7 +281,7 @@ impl ForkServers {
             return Ok(());
         }
         let program = folder.join(PROGRAM_DIRECTORY);
-        directory::create_private(folder)?;
+        muster_disk::create_private_dir(folder)?;
         fs::create_dir_all(&program)?;
         for (name, text) in PROGRAM_FILES {
             fs::write(program.join(name), text)?;

@@ -10,7 +10,7 @@ use muster_model::Uid;
 use serde::{Deserialize, Serialize};
 
 use super::overlay;
-use crate::runtime::process::directory::{DataDirectory, create_private};
+use crate::runtime::process::directory::DataDirectory;
 use crate::runtime::process::sweep;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ impl Paths {
 
     pub(super) fn write(&self, name: &Path, layout: Layout) -> io::Result<()> {
         let json = serde_json::to_vec(&Record { name: name.to_owned(), layout })?;
-        create_private(&self.directory)?;
+        muster_disk::create_private_dir(&self.directory)?;
         write_atomic_private(&self.record(), &json, Durability::Synced)
     }
 

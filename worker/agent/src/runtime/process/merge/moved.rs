@@ -30,7 +30,7 @@ use super::copy::{
 use crate::runtime::contract::MovedOutputs;
 use crate::runtime::process::folder::{self, NAME_FILE};
 use crate::runtime::process::shared::Shared;
-use crate::runtime::process::{bases, directory, isolation};
+use crate::runtime::process::{bases, isolation};
 
 /// The file in a job's directory in which the list of its sent folder travels. The target of a move
 /// may never have had that folder.
@@ -93,7 +93,7 @@ pub(in crate::runtime::process) fn take_over(
 
     let target = shared.data.folder_of(job);
     if !fs::exists(&target)? {
-        directory::create_private(&target)?;
+        muster_disk::create_private_dir(&target)?;
         return fs::rename(moved.directory, target);
     }
 

@@ -19,7 +19,6 @@ use super::peers::RemoteCopy;
 use super::versions::{self, Change, Choices, Kind, PerNodePaths, Versions};
 use super::written_claims::{self, ClaimDirectory, Installed};
 use super::{Error, Merge};
-use crate::runtime::process::directory::create_private;
 use crate::runtime::process::set_aside::{namespace_option, some_names};
 use crate::runtime::process::sweep::remove_directory;
 
@@ -245,7 +244,7 @@ impl Merge<'_> {
                 written_claims::create_downloads(&copy.shared.config.claims, &copy.job)?;
             }
             remove_directory(&download_directory(copy))?;
-            create_private(&download_directory(copy))?;
+            muster_disk::create_private_dir(&download_directory(copy))?;
             let spare = FileSystem::of(&download_directory(copy))?.spare();
             match &copy.claim {
                 Some(claim) => Ok(spare.min(FileSystem::of(&claim.path())?.spare())),

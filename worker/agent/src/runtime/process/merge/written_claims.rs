@@ -12,9 +12,9 @@ mod record;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,7 +31,6 @@ use super::copy::FolderCopy;
 use super::peers::{Question, RemoteCopy};
 use super::{Error, Merge};
 use crate::runtime::process::account::ReplicaAccount;
-use crate::runtime::process::directory::create_private;
 use crate::runtime::process::isolation;
 use crate::runtime::process::shared::{Key, Shared};
 pub(super) use directory::{ClaimDirectory, Installed};
@@ -50,13 +49,13 @@ pub(in crate::runtime::process) fn downloads_of(claims: &Path, job: &Uid) -> Pat
 /// Creates the directory of [`downloads_of`], which no job can reach. Blocks.
 pub(super) fn create_downloads(claims: &Path, job: &Uid) -> io::Result<()> {
     let all = claims.join(DOWNLOADS_DIR);
-    create_private(&all)?;
+    muster_disk::create_private_dir(&all)?;
     // Others may be able to create entries among the namespaces.
     let found = fs::symlink_metadata(&all)?;
     if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
         return Err(io::Error::other(format!("{} is not the agent's; delete it", all.display())));
     }
-    create_private(&downloads_of(claims, job))
+    muster_disk::create_private_dir(&downloads_of(claims, job))
 }
 
 /// Removes the coordinator's orders from `spec`, and does this node's part of each. All nodes take
@@ -189,7 +188,7 @@ impl Task<'_> {
             // The records are removed with the job's logs.
             let logs = folder.shared.data.logs_of(&folder.job);
             let has_run_here = !muster_disk::entries(&logs)?.is_empty();
-            create_private(&logs)?;
+            muster_disk::create_private_dir(&logs)?;
             let may_have_files = claim.is_main || has_run_here;
             let start = record::Start { key, first_start, may_have_files };
             record::begin_period(&folder.records(), claim, start)?;
@@ -214,7 +213,7 @@ fn create_directory(claim: &ClaimDirectory, chosen: Option<&ReplicaAccount>) -> 
 
     let rights = chosen.map(|it| Confinement::new(it.account.clone(), vec![claim.parent.clone()]));
     access_files(rights.as_ref(), || {
-        DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+        muster_disk::create_private_dir(&path)?;
         if rights.is_some() {
             // Another account of the namespace may have been faster.
             let _ = fs::set_permissions(&path, Permissions::from_mode(0o2770));

@@ -25,7 +25,7 @@ use super::ledger::Ledger;
 use super::outputs::{RECORD_FILE, is_version};
 use super::places::{Places, overlap};
 use super::{Run, Shared};
-use crate::runtime::process::directory::{DataDirectory, create_private};
+use crate::runtime::process::directory::DataDirectory;
 use crate::runtime::process::sweep::remove_directory;
 
 /// In the directory of the job's logs, with which the copies are moved and deleted.
@@ -122,7 +122,7 @@ fn sizes(data: &DataDirectory) -> PathBuf {
 
 /// Adds up the copies of other runs, and forgets those of this one and of deleted ones.
 fn bytes_of_others(data: &DataDirectory, own: &Uid) -> io::Result<u64> {
-    create_private(&sizes(data))?;
+    muster_disk::create_private_dir(&sizes(data))?;
     let mut sum = 0;
     for entry in muster_disk::entries(&sizes(data))? {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -176,7 +176,7 @@ pub(super) fn prepare(shared: &Arc<Shared>, run: &Run, outputs: &[Output]) -> Co
         outputs: outputs.iter().filter(|output| output.is_kept).cloned().collect(),
     };
     let store = || {
-        create_private(&plans(&shared.data))?;
+        muster_disk::create_private_dir(&plans(&shared.data))?;
         let bytes = serde_json::to_vec(&plan)?;
         write_atomic_private(&plan.file(&shared.data), &bytes, Durability::Buffered)
     };

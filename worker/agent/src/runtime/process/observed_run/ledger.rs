@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::Run;
 use super::outputs::{is_version, names_of};
 use super::places::resolve;
-use crate::runtime::process::directory::{DataDirectory, create_private};
+use crate::runtime::process::directory::DataDirectory;
 
 /// Beyond this, the oldest files are forgotten.
 const MAX_ENTRIES: usize = 10_000;
@@ -82,7 +82,7 @@ pub(super) fn file_of(data: &DataDirectory, folder: &Path, extension: &str) -> P
 impl Ledger {
     /// A ledger that a crash has damaged starts anew.
     pub(super) fn read(data: &DataDirectory, folder: &Path) -> io::Result<Self> {
-        create_private(&data.in_place())?;
+        muster_disk::create_private_dir(&data.in_place())?;
         let bytes = muster_disk::read_optional(&file_of(data, folder, "json"))?;
         Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default())
     }

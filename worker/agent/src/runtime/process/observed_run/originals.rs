@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_folders::outputs::modification_time;
@@ -99,7 +98,7 @@ pub(super) fn give_back(shared: &Shared, run: &Run) -> io::Result<Option<String>
 /// Copies a file to the same place below `to`. An earlier copy stays.
 fn copy_below(from: &Path, file: &Path, to: &Path) -> io::Result<()> {
     let target = to.join(file.strip_prefix(from).map_err(io::Error::other)?);
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(target.parent().unwrap_or(to))?;
+    muster_disk::create_private_dir(target.parent().unwrap_or(to))?;
     let found = fs::metadata(file)?;
     match copies::copy(file, &target, found.len(), modification_time(&found)) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),

@@ -18,7 +18,6 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use super::ClaimDirectory;
-use crate::runtime::process::directory::create_private;
 use crate::runtime::process::merge::copy::{read_record, write_record};
 use crate::runtime::process::shared::Key;
 use crate::runtime::process::sweep::remove_directory;
@@ -136,7 +135,7 @@ pub(super) fn begin_period(records: &Path, claim: ClaimDirectory, start: Start) 
         Record { claim, ..record }
     } else {
         remove_directory(records)?;
-        create_private(records)?;
+        muster_disk::create_private_dir(records)?;
         let since = if may_have_files { first_start } else { None };
         let unrecorded = since.map(|since| (UNIX_EPOCH + Duration::from_millis(since.0), now));
         Record { claim, directory: None, periods: Vec::new(), unrecorded }
