@@ -34,7 +34,7 @@ impl Places {
         let workspace = copy.as_deref().unwrap_or(folder);
         let mut links = BTreeMap::new();
         if is_project(workspace) {
-            let found = shallow_links(workspace, is_cache);
+            let found = shallow_links(workspace, |it| is_daemon_data(it, false) || is_cache(it));
             for link in found.iter().take(MAX_LINKS).filter(|link| !is_cache(link)) {
                 let target = link.canonicalize().ok().filter(|it| !are_nested(it, workspace));
                 links.extend(link.strip_prefix(workspace).ok().map(Path::to_owned).zip(target));
@@ -203,6 +203,21 @@ mod tests {
         ] {
             assert_eq!(is_output(folder.path(), Path::new(path)), expected, "{path}");
         }
+    }
+
+    #[test]
+    fn the_links_in_a_data_directory_are_not_those_of_the_project_that_contains_it() {
+        let top = tempfile::tempdir().unwrap();
+        let top = top.path().canonicalize().unwrap();
+        for directory in ["project/data/agent/replicas", "disk", "other"] {
+            fs::create_dir_all(top.join(directory)).unwrap();
+        }
+        fs::write(top.join("project/data").join(muster_folders::DATA_MARKER), "").unwrap();
+        symlink(top.join("disk"), top.join("project/data/own")).unwrap();
+        symlink(top.join("other"), top.join("project/data/agent/replicas/link")).unwrap();
+
+        let places = Places::find(&top.join("project"), None);
+        assert_eq!(Vec::from_iter(places.targets()), [top.join("disk")]);
     }
 
     #[test]
