@@ -26,7 +26,7 @@ __all__ = [
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
     from typing import Any
 
 # The replica's folder with this package, the module `muster` and the switches of the hooks.
@@ -42,10 +42,13 @@ def load(name: str) -> "Any":
     return __import__(f"{__name__}.{name}", fromlist=[""])
 
 
-def start_observers(folder: str) -> None:
-    """Starts the observers whose switches are in a replica's folder."""
+def start_observers(folder: str, frozen: "Iterable[dict[Any, Any]]" = ()) -> None:
+    """Starts the observers whose switches are in a replica's folder.
+
+    `frozen` are the namespaces with functions of `os` that `gc.freeze` has hidden.
+    """
     observers = [
-        ("opened", "the opened files", "opened_files", [f"{folder}/opened"]),
+        ("opened", "the opened files", "opened_files", [f"{folder}/opened", frozen]),
         ("observed", "the training", "attachments", []),
     ]
     failures = []

@@ -17,7 +17,7 @@ import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
     from typing import Any
 
     from .opened_files import Observer
@@ -36,14 +36,14 @@ FLAGS_OF_MODES = {
 IGNORED_ERRORS = (AttributeError, OSError, RecursionError, TypeError, ValueError)
 
 
-def watch(observer: Observer) -> None:
+def watch(observer: Observer, frozen: Iterable[dict[Any, Any]]) -> None:
     [members] = gc.get_referents(vars(io.FileIO))
     # A program may import `sitecustomize` again.
     if "name" in members:
         return
 
     members["name"] = _name_descriptor(observer)
-    _wrap_functions(observer)
+    _wrap_functions(observer, frozen)
     # Python caches what it has looked up in classes.
     (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()
 
@@ -95,7 +95,7 @@ def _name_descriptor(observer: Observer) -> object:
     return Name()
 
 
-def _wrap_functions(observer: Observer) -> None:
+def _wrap_functions(observer: Observer, frozen: Iterable[dict[Any, Any]]) -> None:
     # After the result, these have the parameters of the functions of `os`.
     def opened(result: int, path: Any, flags: int, mode: int = 0, dir_fd: Any = None) -> None:
         # The flags of an unnamed temporary file include this one.
@@ -118,7 +118,7 @@ def _wrap_functions(observer: Observer) -> None:
     # Modules and classes that are already loaded may have their own names for the functions.
     namespaces = [it for it in gc.get_referrers(*listeners) if type(it) is dict]
     wrappers = {id(function): _Wrapper(function, it) for function, it in listeners.items()}
-    for namespace in namespaces:
+    for namespace in [*namespaces, *frozen]:
         for name, value in list(namespace.items()):
             if id(value) in wrappers:
                 namespace[name] = wrappers[id(value)]

@@ -19,6 +19,7 @@ from . import file_calls
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from typing import Any
 
 MAX_JOURNAL_BYTES = 4 << 20
@@ -357,7 +358,7 @@ def _repository_of(directory: str) -> str:
     return directory
 
 
-def start(folder: str) -> None:
+def start(folder: str, frozen: Iterable[dict[Any, Any]]) -> None:
     observer = Observer(folder)
-    file_calls.watch(observer)
+    file_calls.watch(observer, frozen)
     observer.note_start()

@@ -7,6 +7,7 @@ import gc
 import importlib
 import importlib.util
 import os
+import posix
 import signal
 import socket
 import subprocess
@@ -131,6 +132,18 @@ def open_files() -> set[str]:
     return files
 
 
+def namespaces_with_os_functions() -> list[dict[Any, Any]]:
+    """Returns the dictionaries that name a function of `os`, some of which the hooks wrap.
+
+    The hooks cannot find frozen objects, and a search of all objects would delay every fork.
+    """
+    functions = {id(it) for it in vars(posix).values() if type(it) is type(posix.open)}
+    # A module may have frozen objects already.
+    gc.unfreeze()
+    dictionaries = [it for it in gc.get_objects() if type(it) is dict]
+    return [it for it in dictionaries if not functions.isdisjoint(map(id, it.copy().values()))]
+
+
 def fork_for_requests() -> list[str]:
     """Forks for each request. Returns only in a fork, with the arguments for its interpreter."""
     connection = socket.socket(fileno=os.dup(0))
@@ -149,6 +162,7 @@ def fork_for_requests() -> list[str]:
     names = {name.partition(".")[0] for name in sys.modules} - {"__main__"}
     sys.stdout.flush()
     sys.stderr.flush()
+    frozen = namespaces_with_os_functions()
     send(connection, report)
     # Otherwise the garbage collector would touch, and so copy, every page in every fork.
     gc.freeze()
@@ -163,7 +177,7 @@ def fork_for_requests() -> list[str]:
             request["variables"].update(variables_set)
             for name in [*variables_deleted, *request.get("implied", [])]:
                 request["variables"].pop(name, None)
-            _warm_process.start(request, fds, names)
+            _warm_process.start(request, fds, names, frozen)
             return list(request["arguments"])
         for fd in fds:
             os.close(fd)

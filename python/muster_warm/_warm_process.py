@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import builtins
 import ctypes
-import gc
 import importlib.machinery
 import os
 import resource
@@ -27,7 +26,7 @@ CAPABILITY_VERSION = 0x20080522
 LIMITS = {getattr(resource, name) for name in dir(resource) if name.startswith("RLIMIT_")}
 
 
-def start(request: Any, fds: list[int], imported: set[str]) -> None:
+def start(request: Any, fds: list[int], imported: set[str], frozen: list[Any]) -> None:
     """Forks the program from its supervisor. Returns in the program once the client allows it."""
     client, stdio = socket.socket(fileno=fds[0]), fds[1:]
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
@@ -49,7 +48,7 @@ def start(request: Any, fds: list[int], imported: set[str]) -> None:
     try:
         adopt_client_context(request)
         check_errno(LIBC.prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0))
-        reset_interpreter(request, imported)
+        reset_interpreter(request, imported, frozen)
         send(client, {"ready": os.getpid()})
         if client.recv(1) and os.getppid() == parent:
             return client.close()
@@ -154,17 +153,6 @@ def layer_packages(request: Any) -> str | None:
     return site.getsitepackages()[0].replace(sys.prefix, layer)
 
 
-def start_observers(folder: str) -> None:
-    """The hooks search the imported modules for functions of `os`, and miss frozen objects."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    gc.unfreeze()
-    __import__(HOOKS).start_observers(folder)
-    gc.freeze()
-    if was_enabled:
-        gc.enable()
-
-
 def has_hooks(folder: str) -> bool:
     """Whether this is the folder in which the shim has installed Muster's `sitecustomize`."""
     return all(os.path.exists(f"{folder}/{name}") for name in (HOOKS, "sitecustomize.py"))
@@ -191,7 +179,7 @@ def check_imports_are_current(request: Any, imported: set[str]) -> None:
                 raise RuntimeError(f"{path} takes the place of a module that is imported already")
 
 
-def reset_interpreter(request: Any, imported: set[str]) -> None:
+def reset_interpreter(request: Any, imported: set[str], frozen: list[Any]) -> None:
     """Updates the state that the interpreter and its modules computed when they were loaded."""
     check_imports_are_current(request, imported)
     layer = os.path.dirname(os.path.dirname(request["python"]))
@@ -204,7 +192,7 @@ def reset_interpreter(request: Any, imported: set[str]) -> None:
     sys.path[:0] = search_path(request)
     sys.executable = request["python"]
     for folder in filter(has_hooks, search_path(request)):
-        start_observers(folder)
+        __import__(HOOKS).start_observers(folder, frozen)
     modules: dict[str, Any] = sys.modules
     if "multiprocessing.process" in modules:
         modules["multiprocessing.process"].ORIGINAL_DIR = os.getcwd()

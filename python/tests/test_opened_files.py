@@ -202,14 +202,24 @@ def test_the_script_is_noted(run):
     assert run.start("train", arguments=["-m"])[1] == {("read", "train.py"): ""}
 
 
-def test_names_that_were_bound_before_the_start_are_watched(run):
+FREEZE = f"""
+import gc, sys
+sys.path.append({str(SOURCES.with_name("muster_warm"))!r})
+frozen = __import__("_warm_importer").namespaces_with_os_functions()
+gc.freeze()
+"""
+
+
+@pytest.mark.parametrize("preparation", ["frozen = ()", FREEZE], ids=["fresh", "warm"])
+def test_names_that_were_bound_before_the_start_are_watched(run, preparation):
     (run.folder / "sitecustomize.py").unlink()
     program = f"""
 import os, pathlib, pickle
 from os import replace as move
 class Files:
     create = os.open
-__import__("_muster_hooks").start_observers({str(run.folder)!r})
+{preparation}
+__import__("_muster_hooks").start_observers({str(run.folder)!r}, frozen)
 Files().create("a", os.O_WRONLY | os.O_CREAT)
 pickle.loads(pickle.dumps(move))("a", "b")
 pathlib.Path("b").rename("c")
