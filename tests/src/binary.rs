@@ -78,6 +78,12 @@ pub fn operator_binaries() -> &'static OperatorBinaries {
     })
 }
 
+/// Builds the operator of this checkout, whichever program is tested, and returns its path.
+pub fn own_operator() -> PathBuf {
+    let [operator] = build(["muster-operator"]);
+    operator
+}
+
 /// Builds binaries that are named like their packages, and returns their paths.
 fn build<const N: usize>(names: [&str; N]) -> [PathBuf; N] {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use muster_benches::{Peer, is_measurement, version};
-use muster_tests::{KubeApiserver, Outcome, kubernetes_programs, operator_binaries};
+use muster_tests::{KubeApiserver, Outcome, kubernetes_programs, own_operator};
 
 /// The training operator's CustomResourceDefinitions, relative to `MUSTER_CORPUS`.
 const UPSTREAM_DEFINITIONS: &str = "crds/training-operator-1.9.3.yaml.xz";
@@ -64,7 +64,7 @@ fn definitions() -> String {
         return output_of(Command::new("xz").arg("-dc").arg(path));
     }
     println!("CRDs: those of `muster-operator crds`, because MUSTER_CORPUS is not set");
-    output_of(Command::new(&operator_binaries().operator).arg("crds"))
+    output_of(Command::new(own_operator()).arg("crds"))
 }
 
 fn program(name: &str) -> PathBuf {
