@@ -60,8 +60,7 @@ pub(crate) async fn is_shared(
     Ok(probe_sharing(client, namespace, directory).await?.unwrap_or(false))
 }
 
-/// Returns whether all nodes share a directory of this machine, or `None` if it cannot be written
-/// to.
+/// Returns whether all nodes share a directory of this machine, or `None` if it is read-only.
 ///
 /// The result decides where a run writes, so silence does not count as an answer.
 pub(crate) async fn probe_sharing(
