@@ -39,7 +39,6 @@ pub use fetch::{FetchError, fetch, receive};
 pub use list::{Entry, EntryKind, List};
 pub use muster_blobs::Digest;
 pub use parts::PartReceiver;
-pub use scan::daemon_data::{DATA_MARKER, ignore_slurm_logs, is_daemon_data, is_data_directory};
 pub use scan::observed::{SourcesAtStart, StoredCode};
 pub use scan::root::{
     contains_home, is_home, is_project, is_withheld_home, repository_of, source_root,

@@ -1,6 +1,5 @@
 //! Scans and hashes a local folder, and sends its parts.
 
-pub(crate) mod daemon_data;
 mod ignored;
 pub(crate) mod observed;
 pub(crate) mod root;
@@ -19,11 +18,11 @@ use std::time::SystemTime;
 
 use ignore::{DirEntry, WalkBuilder};
 use muster_blobs::Digest;
+use muster_disk::is_daemon_data;
 use muster_outputs::RESTART_COPIES;
 use muster_proto::v1 as wire;
 use tokio::sync::mpsc;
 
-use self::daemon_data::is_daemon_data;
 use crate::content::{Content, Part};
 use crate::digest_cache::DigestCache;
 use crate::error::Error;

@@ -11,7 +11,7 @@ pub mod stop;
 
 use muster_model::ErrorCode;
 
-pub use muster_folders::ignore_slurm_logs;
+pub use muster_disk::ignore_slurm_logs;
 
 pub use self::session::accepts_connections;
 use crate::exit::Failure;

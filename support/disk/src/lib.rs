@@ -1,10 +1,11 @@
-//! L2: atomic writes, disk usage, and eviction from caches that share a budget.
+//! L2: atomic writes, disk usage, cache eviction, and the entries of data directories.
 //!
 //! A directory that grows implements [`Cache`] and joins a [`Pool`], which keeps its members within
 //! one limit. All functions block.
 
 mod atomic;
 mod cache;
+mod daemon_data;
 mod links;
 mod locked;
 mod pool;
@@ -19,6 +20,7 @@ mod trash;
 
 pub use atomic::{Durability, write_atomic, write_atomic_private, write_atomic_readable};
 pub use cache::{Cache, Entry, assign_shared_sizes};
+pub use daemon_data::{DATA_MARKER, ignore_slurm_logs, is_daemon_data, is_data_directory};
 pub use links::shallow_links;
 pub use locked::LockedFile;
 pub use pool::{Pool, PooledCache, shrink};

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
+use crate::is_daemon_data;
+
 const MAX_DIRECTORIES: usize = 200;
 /// How many entries the directories may have together before the search ends.
 const MAX_ENTRIES: usize = 5000;
@@ -16,7 +18,8 @@ const MIN_ENTRIES_OF_DIRECTORY: usize = 500;
 
 /// Returns the paths of the links below `root`, the shallowest first, without following any.
 ///
-/// The search is bounded. It leaves out hidden entries and the directories that `is_skipped` names.
+/// The search is bounded. It leaves out hidden entries, the data of daemons, and the directories
+/// that `is_skipped` names.
 pub fn shallow_links(root: &Path, is_skipped: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
     let mut links = Vec::new();
     let mut pending = VecDeque::from([root.to_owned()]);
@@ -25,7 +28,7 @@ pub fn shallow_links(root: &Path, is_skipped: impl Fn(&Path) -> bool) -> Vec<Pat
         let Some(path) = pending.pop_front() else { break };
         let minimum = if index < MIN_DIRECTORIES { MIN_ENTRIES_OF_DIRECTORY } else { 0 };
         let limit = entries_left.max(minimum);
-        if limit == 0 || index > 0 && is_skipped(&path) {
+        if limit == 0 || index > 0 && (is_daemon_data(&path, false) || is_skipped(&path)) {
             continue;
         }
         let entries = match fs::read_dir(&path) {

@@ -7,8 +7,7 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use muster_disk::{Durability, write_reserved};
-use muster_folders::DATA_MARKER;
+use muster_disk::{DATA_MARKER, Durability, write_reserved};
 use muster_model::ErrorCode;
 use muster_shim::is_shared_file_system;
 use muster_shim::record::SHIMS_LOCK;

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use muster_folders::{Digest, ignore_slurm_logs};
+use muster_disk::ignore_slurm_logs;
+use muster_folders::Digest;
 use muster_launch::batch_script::BatchScript;
 use muster_slurm::{Allocation, Attempt, JobDirectory, Stage, variables};
 use rustix::fs::{Mode, OFlags};

@@ -400,6 +400,7 @@ fn entry_with(directory: &str, path: &Path) -> Option<PathBuf> {
 /// followed, because one may lead to a file system that hangs.
 fn link_targets(project: &Path) -> Vec<PathBuf> {
     let target = |link: PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
+    // Virtual environments are searched too, because their links lead to an interpreter.
     shallow_links(project, |_| false).into_iter().filter_map(target).collect()
 }
 

@@ -7,8 +7,8 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use muster_disk::shallow_links;
-use muster_folders::{has_secret_name, is_daemon_data, is_home, is_project};
+use muster_disk::{is_daemon_data, shallow_links};
+use muster_folders::{has_secret_name, is_home, is_project};
 use muster_outputs::Class;
 
 /// How many links of a workspace are followed, each of which takes several system calls.
@@ -34,7 +34,7 @@ impl Places {
         let workspace = copy.as_deref().unwrap_or(folder);
         let mut links = BTreeMap::new();
         if is_project(workspace) {
-            let found = shallow_links(workspace, |it| is_daemon_data(it, false) || is_cache(it));
+            let found = shallow_links(workspace, is_cache);
             for link in found.iter().take(MAX_LINKS).filter(|link| !is_cache(link)) {
                 let target = link.canonicalize().ok().filter(|it| !are_nested(it, workspace));
                 links.extend(link.strip_prefix(workspace).ok().map(Path::to_owned).zip(target));
@@ -212,7 +212,7 @@ mod tests {
         for directory in ["project/data/agent/replicas", "disk", "other"] {
             fs::create_dir_all(top.join(directory)).unwrap();
         }
-        fs::write(top.join("project/data").join(muster_folders::DATA_MARKER), "").unwrap();
+        fs::write(top.join("project/data").join(muster_disk::DATA_MARKER), "").unwrap();
         symlink(top.join("disk"), top.join("project/data/own")).unwrap();
         symlink(top.join("other"), top.join("project/data/agent/replicas/link")).unwrap();
 

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
+use muster_disk::is_data_directory;
+use muster_folders::is_project;
 use muster_folders::outputs::modification_time;
-use muster_folders::{is_data_directory, is_project};
 use muster_outputs::in_place::Journal;
 
 use super::Shared;

@@ -8,7 +8,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use muster_folders::{List, is_daemon_data};
+use muster_disk::is_daemon_data;
+use muster_folders::List;
 use muster_outputs::{CACHE_MARKERS, Class};
 use rustix::fs::{Access, AtFlags, CWD};
 use rustix::io::Errno;

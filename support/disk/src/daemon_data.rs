@@ -9,8 +9,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use muster_model::matches_any_pattern;
-
 /// The file that marks a data directory.
 pub const DATA_MARKER: &str = ".muster-data";
 
@@ -22,12 +20,42 @@ const SIGNS: [&[&str]; 3] = [
 ];
 
 /// The entries that daemons and commands of any version create in a data directory. A new one must
-/// be added here.
-const OWN_ENTRIES: &str = ".muster-data .*.new .*.removed .*.spare *.key agent agent-process.json \
-    agent.log agent.pid artifact-roots artifacts audit coordinator coordinator.new coordinator.old \
-    daemon.lock daemon.log daemon.log.1 endpoint.json environments fetched.json folders \
-    gateway-port host.json https idle.json keys mlflow notebook-links port-*.taken runs token \
-    trust uploads web-proxy";
+/// be added here, or to [`OWN_AFFIXES`].
+const OWN_ENTRIES: &[&str] = &[
+    ".muster-data",
+    "agent",
+    "agent-process.json",
+    "agent.log",
+    "agent.pid",
+    "artifact-roots",
+    "artifacts",
+    "audit",
+    "coordinator",
+    "coordinator.new",
+    "coordinator.old",
+    "daemon.lock",
+    "daemon.log",
+    "daemon.log.1",
+    "endpoint.json",
+    "environments",
+    "fetched.json",
+    "folders",
+    "gateway-port",
+    "host.json",
+    "https",
+    "idle.json",
+    "keys",
+    "mlflow",
+    "notebook-links",
+    "runs",
+    "token",
+    "trust",
+    "uploads",
+    "web-proxy",
+];
+/// The start and the end of those entries whose names vary.
+const OWN_AFFIXES: [(&str, &str); 5] =
+    [(".", ".new"), (".", ".removed"), (".", ".spare"), ("", ".key"), ("port-", ".taken")];
 
 /// The output files of the Slurm job in which this process works, if it does.
 static SLURM_LOGS: OnceLock<Vec<PathBuf>> = OnceLock::new();
@@ -67,6 +95,12 @@ fn has_own_name(path: &Path) -> bool {
         Some("images") => path.with_file_name("environments").exists(),
         // The directory of a Slurm job has no files of the user.
         _ if path.ancestors().nth(2).is_some_and(|root| root.ends_with("muster-slurm")) => true,
-        name => name.is_some_and(|name| matches_any_pattern(OWN_ENTRIES, name)),
+        Some(name) => {
+            OWN_ENTRIES.contains(&name)
+                || OWN_AFFIXES
+                    .iter()
+                    .any(|(start, end)| name.starts_with(start) && name.ends_with(end))
+        }
+        None => false,
     }
 }
