@@ -57,6 +57,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-controllers",
     "muster-diagnosis",
     "muster-trust",
+    "muster-privileges",
     "muster-environments",
     "muster-images",
     "muster-folders",

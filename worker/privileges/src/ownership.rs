@@ -1,12 +1,13 @@
 //! Changes who owns a tree of files. An account may control the tree meanwhile, so every entry is
 //! reached through the descriptor of its directory, and no link is followed.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, Permissions};
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, lchown};
+use std::os::unix::fs::{PermissionsExt as _, lchown};
 use std::path::Path;
 
+use muster_disk::create_private_dir;
 use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, open, openat};
 use rustix::io::Errno;
 
@@ -77,10 +78,7 @@ pub fn share(root: &Path, group: u32) -> io::Result<()> {
 /// # Errors
 /// When it cannot be created.
 pub fn create_sticky(path: &Path, group: u32) -> io::Result<()> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
+    create_private_dir(path)
         .and_then(|()| lchown(path, Some(0), Some(group)))
         .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o1770)))
         .map_err(|error| with_path(path, error))

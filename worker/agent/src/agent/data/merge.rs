@@ -104,8 +104,8 @@ impl NodeData {
             }
             // A copy that was cancelled may still be writing to its directory.
             let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-            let arrival = self.layout.arrivals(DataKind::Claim).join(format!("{job}.{now}"));
-            tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(&arrival).await?;
+            let arrival =
+                self.layout.create_arrival(DataKind::Claim, &format!("{job}.{now}")).await?;
 
             let sources = [other_agent(address, &self.credentials)];
             let fetched =

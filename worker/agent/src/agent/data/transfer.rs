@@ -169,8 +169,7 @@ impl NodeData {
     ) -> Result<(), TransferError> {
         let kind = kind_of(&tree.kind)?;
         let name = format!("{}-{}-{}", request.id, tree.namespace, checked(&tree.name)?);
-        let arrival = self.layout.arrivals(kind).join(checked(&name)?);
-        tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(&arrival).await?;
+        let arrival = self.layout.create_arrival(kind, checked(&name)?).await?;
 
         let source = other_agent(&request.source_address, &self.credentials);
         let sources: [Arc<dyn Source>; 1] =
@@ -247,6 +246,12 @@ impl Layout {
     /// The directory in which transfers arrive. Nodes may share the directory of claims.
     pub(super) fn arrivals(&self, kind: DataKind) -> PathBuf {
         self.root(kind).join(format!("{ARRIVALS_PREFIX}{}", self.node))
+    }
+
+    /// Creates a private directory in [`Self::arrivals`], and returns its path.
+    pub(super) async fn create_arrival(&self, kind: DataKind, name: &str) -> io::Result<PathBuf> {
+        let path = self.arrivals(kind).join(name);
+        spawn_blocking(move || muster_disk::create_private_dir(&path).map(|()| path)).await?
     }
 
     /// Refuses to send a claim to a node that has the same directory of claims, which the
