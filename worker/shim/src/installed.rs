@@ -23,12 +23,28 @@ pub struct SearchPath {
     pub layer: Option<PathBuf>,
 }
 
+/// A folder from which Python imports.
+struct Site {
+    path: PathBuf,
+    /// Sorted by name.
+    entries: Vec<PathBuf>,
+}
+
+impl Site {
+    fn read(path: &Path) -> io::Result<Self> {
+        let mut entries: Vec<_> =
+            muster_disk::entries(path)?.iter().map(fs::DirEntry::path).collect();
+        entries.sort_by(|left, right| left.as_os_str().cmp(right.as_os_str()));
+        Ok(Self { path: path.to_owned(), entries })
+    }
+}
+
 /// Describes the installation of an interpreter. Returns `None` if it cannot be read completely, or
 /// if the program is only a wrapper.
 pub fn python_at(interpreter: &Path, search: &SearchPath) -> Option<Python> {
-    let (mut python, folders) = find_folders(interpreter, search)?;
-    for folder in folders.iter().filter(|folder| folder.is_dir()) {
-        add_packages(folder, search, &mut python).ok()?;
+    let (mut python, sites) = find_sites(interpreter, search)?;
+    for site in &sites {
+        add_packages(site, search, &mut python);
     }
     (python.packages.len() <= MAX_PACKAGES).then_some(python)
 }
@@ -36,18 +52,17 @@ pub fn python_at(interpreter: &Path, search: &SearchPath) -> Option<Python> {
 /// Returns the folders from which the Python of a virtual environment imports, or none if it cannot
 /// be read. They include those of `.pth` files and of editable installs.
 pub(crate) fn imported_folders(environment: &Path) -> Vec<PathBuf> {
-    let found = find_folders(&environment.join("bin/python"), &SearchPath::default());
-    let Some((_, mut folders)) = found else { return Vec::new() };
-    let files = folders.iter().filter_map(|folder| sorted_entries(folder).ok()).flatten();
+    let found = find_sites(&environment.join("bin/python"), &SearchPath::default());
+    let Some((_, sites)) = found else { return Vec::new() };
+    let files = sites.iter().flat_map(|site| &site.entries);
     let hooks: Vec<String> =
-        files.filter(|file| is_import_hook(file)).filter_map(|file| read(&file)).collect();
-    let mapped = hooks.iter().flat_map(|hook| mapping(hook));
-    folders.extend(mapped.map(|[_, path]| PathBuf::from(path)));
-    folders
+        files.filter(|file| is_import_hook(file)).filter_map(|file| read(file)).collect();
+    let mapped = hooks.iter().flat_map(|hook| mapping(hook)).map(|[_, path]| PathBuf::from(path));
+    sites.into_iter().map(|site| site.path).chain(mapped).collect()
 }
 
 /// Returns an installation without its packages, and the folders that may contain them.
-fn find_folders(interpreter: &Path, search: &SearchPath) -> Option<(Python, Vec<PathBuf>)> {
+fn find_sites(interpreter: &Path, search: &SearchPath) -> Option<(Python, Vec<Site>)> {
     let real = fs::canonicalize(interpreter).ok()?;
     let prefix = interpreter.parent()?.parent()?;
     let settings = read(&prefix.join("pyvenv.cfg"));
@@ -69,18 +84,19 @@ fn find_folders(interpreter: &Path, search: &SearchPath) -> Option<(Python, Vec<
         prefixes.extend([base.join("local"), base.to_owned()]);
     }
 
-    let mut folders = search.first.clone();
+    let first = search.first.iter().filter(|folder| folder.is_dir());
+    let mut sites = first.map(|folder| Site::read(folder).ok()).collect::<Option<Vec<_>>>()?;
     for prefix in prefixes {
-        for site in [
+        for folder in [
             format!("lib/python{minor}/site-packages"),
             format!("lib64/python{minor}/site-packages"),
             format!("lib/python{minor}/dist-packages"),
             "lib/python3/dist-packages".to_owned(),
         ] {
-            add_site(prefix.join(site), &mut folders).ok()?;
+            add_site(&prefix.join(folder), &mut sites).ok()?;
         }
     }
-    Some((Python { version, ..Python::default() }, folders))
+    Some((Python { version, ..Python::default() }, sites))
 }
 
 fn first_numbers(version: &str, count: usize) -> String {
@@ -98,31 +114,28 @@ fn read(file: &Path) -> Option<String> {
     String::from_utf8(untrusted::read(file, MAX_FILE_BYTES).ok()?).ok()
 }
 
-fn sorted_entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut paths: Vec<_> = muster_disk::entries(folder)?.iter().map(fs::DirEntry::path).collect();
-    paths.sort_by(|left, right| left.as_os_str().cmp(right.as_os_str()));
-    Ok(paths)
-}
-
 /// Adds a folder of packages, and those that its `.pth` files name.
-fn add_site(site: PathBuf, folders: &mut Vec<PathBuf>) -> io::Result<()> {
-    if !site.is_dir() || folders.contains(&site) || folders.len() >= MAX_FOLDERS {
+fn add_site(path: &Path, sites: &mut Vec<Site>) -> io::Result<()> {
+    if !path.is_dir() || sites.iter().any(|site| site.path == path) || sites.len() >= MAX_FOLDERS {
         return Ok(());
     }
-    folders.push(site.clone());
-    let files = sorted_entries(&site)?.into_iter();
-    for file in files.filter(|file| file.extension().is_some_and(|it| it == "pth")) {
+    let site = Site::read(path)?;
+    let files = site.entries.iter().filter(|file| file.extension().is_some_and(|it| it == "pth"));
+    let files: Vec<PathBuf> = files.cloned().collect();
+    sites.push(site);
+    for file in files {
         for line in read(&file).iter().flat_map(|text| text.lines()) {
             let argument = line.split_once("addsitedir(").map(|(_, rest)| rest);
-            let path = argument.and_then(|it| it.split(['"', '\'']).nth(1)).unwrap_or(line);
-            add_site(site.join(path.trim()), folders)?;
+            let named = argument.and_then(|it| it.split(['"', '\'']).nth(1)).unwrap_or(line);
+            add_site(&path.join(named.trim()), sites)?;
         }
     }
     Ok(())
 }
 
-fn add_packages(folder: &Path, search: &SearchPath, python: &mut Python) -> io::Result<()> {
-    for path in sorted_entries(folder)? {
+fn add_packages(site: &Site, search: &SearchPath, python: &mut Python) {
+    let folder = &site.path;
+    for path in &site.entries {
         let Some(file) = path.file_name().and_then(|name| name.to_str()) else { continue };
         let stem = file.strip_suffix(".dist-info").or(file.strip_suffix(".egg-info"));
         let mut parts = stem.into_iter().flat_map(|stem| stem.split('-'));
@@ -136,16 +149,15 @@ fn add_packages(folder: &Path, search: &SearchPath, python: &mut Python) -> io::
         let name = name.to_lowercase().replace(['_', '.'], "-");
         let Entry::Vacant(entry) = python.packages.entry(name.clone()) else { continue };
         entry.insert(version.to_owned());
-        if let Some(folders) = editable_folders(folder, &path) {
+        if let Some(folders) = editable_folders(folder, path) {
             python.editable.insert(name.clone(), folders);
         }
         if search.layer.as_ref().is_some_and(|layer| folder.starts_with(layer)) {
             python.origins.insert(name, PackageOrigin::Job);
-        } else if is_direct(&path) || search.first.iter().any(|first| first == folder) {
+        } else if is_direct(path) || search.first.iter().any(|first| first == folder) {
             python.origins.insert(name, PackageOrigin::Direct);
         }
     }
-    Ok(())
 }
 
 /// Returns the folders from which an editable install is imported, or `None` for another package.

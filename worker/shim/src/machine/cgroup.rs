@@ -84,7 +84,15 @@ pub struct InheritedKills {
 impl InheritedKills {
     /// Starts to count. Returns `None` if the kernel does not.
     pub fn start() -> Option<Self> {
-        let file = memory_events(rustix::process::getpid().as_raw_pid())?;
+        Self::in_file(memory_events(rustix::process::getpid().as_raw_pid())?)
+    }
+
+    /// Forgets the kills so far.
+    pub fn restart(self) -> Option<Self> {
+        Self::in_file(self.file)
+    }
+
+    fn in_file(file: PathBuf) -> Option<Self> {
         let at_start = oom_kills(&fs::read_to_string(&file).ok()?)?;
         Some(Self { file, at_start })
     }

@@ -20,6 +20,7 @@ use crate::keeper;
 use crate::leases::CacheLeases;
 use crate::log_error;
 use crate::log_line::Tags;
+use crate::machine::cgroup::InheritedKills;
 use crate::monitor::Bind;
 use crate::mounts::{self, CommonMounts, Namespaces, Project, Scratch};
 use crate::nccl_config;
@@ -407,7 +408,7 @@ impl Supervisor {
 
     fn start_all(&mut self, context: &GenerationContext) -> Result<(), Failure> {
         // A standby has waited while the previous generation ran.
-        self.inherited_kills = crate::machine::cgroup::InheritedKills::start();
+        self.inherited_kills = self.inherited_kills.take().and_then(InheritedKills::restart);
         self.start_store(context)?;
         self.write_generation_files(context)?;
         self.resolve_patterns()?;
