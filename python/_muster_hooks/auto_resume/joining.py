@@ -250,9 +250,16 @@ def _find(own: Record, ranks: Ranks) -> Training | None:
             return Training(None, own)
 
         saved = Record.load(resume)
-        has_other_command, has_ended = _compare_programs(resume, session.selection.identity)
-        if saved:
-            saved.facts = replace(saved.facts, folder=_folder_at_this_start(own, saved, resume))
+        has_other_command = has_ended = False
+        if description := read_description(resume.folder):
+            command = session.selection.identity["command_digest"]
+            has_other_command = description["training"]["commandDigest"] != command
+            has_ended = description.get("finished", False)
+            if saved:
+                # A script may name its output folder after the time of each start.
+                written = description["written"]
+                renamed = with_later_times(saved.facts.folder, own.facts.folder, written)
+                saved.facts = replace(saved.facts, folder=renamed)
         is_continued = saved and continues(own, saved, has_other_command, has_ended)
         if values_of_all_ranks(is_continued)[0] and saved:
             which = f"training {own.call + 1} of this process" if own.call else "the training"
@@ -260,23 +267,6 @@ def _find(own: Record, ranks: Ranks) -> Training | None:
             ranks.warn(f"{which} continues after step {resume.step}{note}")
             return Training(resume, Record(**{**vars(saved), "facts": own.facts, "call": own.call}))
         others.append(f"{resume.folder.parent.name} {describe_difference(own, saved)}")
-
-
-def _folder_at_this_start(own: Record, saved: Record, resume: Checkpoint) -> str:
-    """Returns the saved output folder as a script names it that uses the time of each start."""
-    description = read_description(resume.folder)
-    if not description:
-        return saved.facts.folder
-    return with_later_times(saved.facts.folder, own.facts.folder, description["written"])
-
-
-def _compare_programs(resume: Checkpoint, identity: dict[str, Any]) -> tuple[bool, bool]:
-    """Returns whether the checkpoint is from another command, and whether that ran to its end."""
-    description = read_description(resume.folder)
-    if not description:
-        return False, False
-    has_other_command = description["training"]["commandDigest"] != identity["command_digest"]
-    return has_other_command, description.get("finished", False)
 
 
 def portable(path: str) -> str:
