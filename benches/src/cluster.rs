@@ -157,7 +157,8 @@ impl Cluster {
         if arguments[0] == "coordinator" {
             command.env_remove("MUSTER_SERVER").env_remove("MUSTER_TOKEN_FILE");
         }
-        let log = std::fs::File::create(data.join("log")).expect("room for a log");
+        // Jobs run in the parent directory, and a log of another name would count as their output.
+        let log = std::fs::File::create(data.join("daemon.log")).expect("room for a log");
         let child = command.args(arguments).stdout(Stdio::null()).stderr(log).spawn();
         child.expect("muster starts")
     }
