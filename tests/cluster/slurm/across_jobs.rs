@@ -53,6 +53,13 @@ fn a_run_waits_for_mounts_and_repeats_the_runs_of_other_jobs() {
     contains(&output, "this is prep-repeat@s4");
     contains(&output, "[worker-0] wrote one\n");
 
+    let refused = site.sh("muster run --from prep@s1 --dry-run");
+    contains(&refused.stderr, "use --dry-run in the job that runs it");
+    assert!(!refused.stderr.contains("starting a coordinator"), "{}", refused.stderr);
+    contains(&site.sh("muster cp code://prep@s1 ~/old && cat ~/old/prep.py").ok().stdout, "wrote");
+    let script = "muster run --from prep@s1 --dry-run > ~/again.yaml && muster run ~/again.yaml";
+    contains(&run_job(&site, script), "[worker-0] wrote one\n");
+
     let line = "muster run --no-install --after prep@s3 --volume job://prep@s3:/in -- \
         cat /in/out/text && muster run --from prep@s1 && muster down";
     assert_eq!(site.sh(line).ok().stdout, "[worker-0] two\n[worker-0] wrote one\n");

@@ -19,6 +19,7 @@ use muster_model::run_record::{Code, LeftOut, Python, RunRecord, SoftwareSource}
 use muster_model::{ErrorCode, MetaField, ObjectMeta, RELATIVE_TARGET, RunNumber};
 use muster_runs::configuration::initial_checkpoints;
 use muster_shim::installed::{SearchPath, python_at};
+use muster_slurm::Allocation;
 use muster_state::{Feature, Level};
 use serde_json::Value;
 
@@ -55,6 +56,12 @@ pub(super) async fn run(
     in_slurm_job: Option<&SlurmRun>,
 ) -> Result<ExitCode, Failure> {
     check_options(args)?;
+    if let Some(run) = in_slurm_job
+        && args.program.dry_run
+        && matches!(Allocation::of_process(), Ok(None))
+    {
+        return Err(needs_allocation(run));
+    }
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
     let source = match in_slurm_job {
@@ -141,6 +148,16 @@ fn check_options(args: &Run) -> Result<(), Failure> {
          manifest that you can edit and run",
         refused.join(", ")
     )))
+}
+
+/// Refuses to print a manifest on a login node. It would name code that only a daemon on that node
+/// has, so a Slurm job could never start it.
+fn needs_allocation(run: &SlurmRun) -> Failure {
+    Failure::usage(format!(
+        "a Slurm job could not start a manifest for {0} that is printed here; use --dry-run in the \
+         job that runs it, or get the code with `muster cp code://{0} DIRECTORY`",
+        run.label()
+    ))
 }
 
 fn check_record(record: &RunRecord) -> Result<(), Failure> {
