@@ -134,6 +134,7 @@ fn what_does_not_exist_is_named() {
         &["get", "pytorchjob", "nobody"][..],
         &["describe", "nobody"],
         &["logs", "nobody"],
+        &["logs", "pytorchjob/nobody"],
         &["delete", "nobody"],
         &["wait", "nobody"],
         &["explain", "nobody"],
@@ -145,6 +146,7 @@ fn what_does_not_exist_is_named() {
             outcome.stderr.contains("M1005") && outcome.stderr.contains("nobody"),
             "{outcome:#?}"
         );
+        assert!(!outcome.stderr.contains("get -A"), "a member may not run that: {outcome:#?}");
     }
     let outcome = instance.muster(&["get", "pytorchjbos"]);
     assert!(outcome.code == 3 && outcome.stderr.contains("M1002"), "{outcome:#?}");
@@ -154,6 +156,16 @@ fn what_does_not_exist_is_named() {
     assert!(!outcome.stderr.contains("`job nobody`"), "{outcome:#?}");
     let outcome = instance.muster(&["delete", "nobody", "--ignore-not-found"]);
     assert_eq!(outcome.code, 0, "{outcome:#?}");
+}
+
+#[test]
+fn a_missing_file_of_a_job_without_a_workspace_may_be_on_a_volume() {
+    let instance = Instance::up();
+    let manifest = Job::shell("plain", 0, "true").write(instance.data());
+    instance.muster(&["run", &manifest.to_string_lossy()]).ok();
+
+    let outcome = instance.muster(&["cp", "plain:logs", &instance.data().to_string_lossy()]);
+    assert!(outcome.code == 3 && outcome.stderr.contains("pvc://CLAIM/PATH"), "{outcome:#?}");
 }
 
 #[test]

@@ -315,8 +315,9 @@ pub enum DataRefusal {
     )]
     NoTarget,
     #[error(
-        "node {node} has its own files under that name; add a node, or save what you need and \
-         delete one of the two"
+        "node {node} has its own files under that name; add a node, save what you need and delete \
+         one of the two, or uncordon the source and first move those files to it with `muster disk \
+         move --node {node}`"
     )]
     Occupied { node: String },
 }

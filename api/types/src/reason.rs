@@ -221,7 +221,10 @@ impl fmt::Display for Reason {
                  first"
             ),
             Self::JobNotFound { job } => {
-                write!(f, "{job} not found; `muster get -A` lists all jobs")
+                write!(
+                    f,
+                    "{job} not found; `muster get` lists the jobs, and -n selects a namespace"
+                )
             }
             Self::NodeNotFound { node } => {
                 write!(f, "node {node:?} not found; `muster nodes` lists all nodes")

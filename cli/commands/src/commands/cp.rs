@@ -318,8 +318,9 @@ async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copie
     copied.ok_or_else(|| {
         Failure::usage(format!(
             "no node lists outputs of {0}. If it ran in place, `muster cp {0}:PATH` copies a file \
-             or a folder; a job from kubectl or an SDK keeps only what it writes to volumes",
-            job.name
+             or a folder; {1}",
+            job.name,
+            written::VOLUME_ADVICE
         ))
     })
 }

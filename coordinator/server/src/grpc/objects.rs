@@ -55,7 +55,7 @@ fn advice_for(state: &State, namespace: &str, name: &str) -> String {
         });
         format!("{}`muster get runs` lists the runs that are kept", current.unwrap_or_default())
     } else {
-        "`muster get -A` lists what there is".to_owned()
+        format!("`muster get -n {namespace}` lists the jobs there")
     }
 }
 

@@ -19,6 +19,10 @@ use crate::exit::Failure;
 use crate::jobs::outputs::{Outputs, failure};
 use crate::output::{counted, print_message};
 
+/// Says where a job without a workspace has its files.
+pub(super) const VOLUME_ADVICE: &str = "a job from kubectl or an SDK keeps only what it writes to \
+    volumes, which `muster cp pvc://CLAIM/PATH` copies";
+
 /// Checks before a run that the directory of `--fetch` can be created and written.
 pub(crate) fn check_destination(directory: &Path) -> Result<(), Failure> {
     let absolute = std::path::absolute(directory)?;
@@ -166,8 +170,15 @@ pub(super) async fn download_path(
         return Ok(copied);
     };
 
-    let listing = outputs.nodes.list_path(path).await;
-    let mut listing = listing.map_err(|error| failure(job, error))?;
+    let mut listing = match outputs.nodes.list_path(path).await {
+        Err(error @ outputs::Error::NotFound(_))
+            if !outputs.nodes.has_copies && path.is_relative() =>
+        {
+            let message = format!("{}: {error}; {VOLUME_ADVICE}", job.name);
+            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        }
+        listing => listing.map_err(|error| failure(job, error))?,
+    };
     listing.retain_files_of(&outputs.replica_node).map_err(|error| failure(job, error))?;
     if let Some(warning) = listing.submitted_warning() {
         print_message(format!(
