@@ -7,10 +7,12 @@ mod readers;
 mod shapes;
 mod table;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{FaultProxy, Kubernetes, Outcome, Process, skip};
+use muster_tests::{FaultProxy, Kubernetes, OPERATOR_NAMESPACE, Outcome, Process, skip, until};
+use serde_json::json;
 
 use self::case::{Case, Ending};
 use self::shapes::{Api, SHAPES, Shape};
@@ -64,8 +66,34 @@ fn assert_nothing_was_refused(proxy: &FaultProxy) {
     assert!(refusals.is_empty(), "the API server has refused requests: {refusals:#?}");
 }
 
+/// Waits until the operator may create objects that the jobs of the cases own. The admission plugin
+/// for owner references learns of a new kind up to 30 seconds after the API server serves it.
+fn wait_for_admission(cluster: &Kubernetes, cases: &[Case]) {
+    let kinds =
+        BTreeSet::from_iter(cases.iter().map(|it| (it.shape.api.version, it.shape.api.kind)));
+    let owner = |(version, kind)| {
+        json!({
+            "apiVersion": version, "kind": kind, "name": "job", "uid": kind,
+            "blockOwnerDeletion": true,
+        })
+    };
+    let owners = Vec::from_iter(kinds.into_iter().map(owner));
+    let metadata = json!({"name": "probe", "ownerReferences": owners});
+    let probe = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}).to_string();
+
+    // The plugin checks nothing for an administrator.
+    let user = format!("--as=system:serviceaccount:{OPERATOR_NAMESPACE}:muster-operator");
+    let create = ["create", "--dry-run=server", &user, "--filename=-"];
+    until("the API server admits the jobs as owners", || {
+        let outcome = cluster.kubectl_with_input(&create, &probe);
+        eprint!("{}", outcome.stderr);
+        (outcome.code == 0).then_some(())
+    });
+}
+
 /// Runs the cases with the installed CRDs, and then removes those.
 fn run_table(cluster: &Kubernetes, namespace: &'static str, cases: Vec<Case>) {
+    wait_for_admission(cluster, &cases);
     let mut table = Table::new(cluster, namespace, cases);
     let (operator, proxy) = run_operator(cluster, namespace);
     table.each(|case, view| {
@@ -142,6 +170,7 @@ fn jobs_that_the_released_operator_has_started_end_correctly_after_an_upgrade() 
     // Release 0.3 has no pod for an initializer.
     let mut cases = cases(|shape| shape.api != Api::MPI_V1);
     cases.retain(|case| case.ending != Ending::Failure(shapes::INITIALIZER));
+    wait_for_admission(&cluster, &cases);
     let mut table = Table::new(&cluster, "upgrade", cases);
 
     // Some jobs just run during the upgrade, and the others are being stopped or restarted.
