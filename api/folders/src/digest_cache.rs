@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use muster_blobs::Digest;
 use muster_disk::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
 
@@ -20,25 +21,28 @@ const TIMESTAMP_GRANULARITY: Duration = Duration::from_secs(1);
 pub(crate) struct DigestCache(HashMap<PathBuf, CachedFile>);
 
 /// The metadata and digests of a file at the time it was hashed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct CachedFile {
     size: u64,
     inode: u64,
     /// The modification time and the status change time, in nanoseconds.
     times: [i128; 2],
-    parts: Vec<String>,
+    parts: Vec<Digest>,
 }
 
 impl CachedFile {
-    fn new(metadata: &fs::Metadata, parts: Vec<String>) -> Self {
-        let time =
-            |seconds: i64, nanos: i64| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
-        let times = [
-            time(metadata.mtime(), metadata.mtime_nsec()),
-            time(metadata.ctime(), metadata.ctime_nsec()),
-        ];
-        Self { size: metadata.size(), inode: metadata.ino(), times, parts }
+    fn new(metadata: &fs::Metadata, parts: Vec<Digest>) -> Self {
+        Self { size: metadata.size(), inode: metadata.ino(), times: times(metadata), parts }
     }
+
+    fn matches(&self, metadata: &fs::Metadata) -> bool {
+        (self.size, self.inode, self.times) == (metadata.size(), metadata.ino(), times(metadata))
+    }
+}
+
+fn times(metadata: &fs::Metadata) -> [i128; 2] {
+    let time = |seconds: i64, nanos: i64| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
+    [time(metadata.mtime(), metadata.mtime_nsec()), time(metadata.ctime(), metadata.ctime_nsec())]
 }
 
 impl DigestCache {
@@ -58,12 +62,8 @@ impl DigestCache {
     }
 
     pub(crate) fn content(&self, path: &Path, metadata: &fs::Metadata) -> Option<Content> {
-        let cached = self.0.get(path)?;
-        if *cached != CachedFile::new(metadata, cached.parts.clone()) {
-            return None;
-        }
-        let digests = cached.parts.iter().map(|part| part.parse().ok()).collect::<Option<_>>()?;
-        Content::new(digests, metadata.len())
+        let cached = self.0.get(path).filter(|cached| cached.matches(metadata))?;
+        Content::new(cached.parts.clone(), metadata.len())
     }
 
     /// Records the content of a file whose hashing began at `since`, unless it was modified
@@ -75,8 +75,7 @@ impl DigestCache {
         since: SystemTime,
         content: &Content,
     ) {
-        let parts = content.digests().iter().map(ToString::to_string).collect();
-        let cached = CachedFile::new(metadata, parts);
+        let cached = CachedFile::new(metadata, content.digests().to_vec());
         let since = since.duration_since(UNIX_EPOCH).unwrap_or_default();
         let settled = since.saturating_sub(TIMESTAMP_GRANULARITY).as_nanos() as i128;
         // One name that is not UTF-8 would keep the whole cache from being written.

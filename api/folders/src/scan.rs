@@ -109,6 +109,8 @@ pub struct Scan {
 #[derive(Debug)]
 struct PartLocation {
     path: PathBuf,
+    /// The file's status change time as of its digest, in seconds and nanoseconds.
+    changed: (i64, i64),
     part: Part,
 }
 
@@ -165,26 +167,32 @@ impl Scan {
             .collect();
         credentials.sort();
 
-        let mut new_cache = DigestCache::default();
-        let mut locations = HashMap::new();
-        let mut has_new_files = false;
-        let count = files.len();
-
-        for (File { path, source, metadata }, content) in files {
-            has_new_files |= cache.content(&path, &metadata).is_none();
-            // A file that is being written is not cached, so the next scan hashes it again.
-            if content.size() == metadata.len() {
-                new_cache.insert(&path, &metadata, since, &content);
+        let is_new = |file: &File| cache.content(&file.path, &file.metadata).is_none();
+        if files.iter().any(|(file, _)| is_new(file)) {
+            let mut new_cache = DigestCache::default();
+            for (File { path, metadata, .. }, content) in &files {
+                // A file that is being written is not cached, so the next scan hashes it again.
+                if content.size() == metadata.len() {
+                    new_cache.insert(path, metadata, since, content);
+                }
             }
-            let location = |part| PartLocation { path: source.clone(), part };
+            new_cache.write(cache_file);
+        }
+
+        let mut locations = HashMap::new();
+        let count = files.len();
+        for (file, content) in files {
+            // It may have been edited between the walk and the hashing.
+            let current = is_new(&file).then(|| fs::metadata(&file.source).ok()).flatten();
+            let File { path, source, metadata } = file;
+            let current = current.as_ref().unwrap_or(&metadata);
+            let changed = (current.ctime(), current.ctime_nsec());
+            let location = |part| PartLocation { path: source.clone(), changed, part };
             locations.extend(content.parts().map(|part| (part.digest, location(part))));
             let mode = metadata.permissions().mode() & 0o777;
             entries.push(Entry { path, kind: EntryKind::File { content, mode } });
         }
 
-        if has_new_files {
-            new_cache.write(cache_file);
-        }
         let list: Arc<[u8]> = List::new(entries)?.encode().into();
         let digest = Digest::of(&list);
         Ok(Self {

@@ -4,8 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use muster_blobs::Digest;
 
@@ -25,6 +25,7 @@ const MAX_RECENT_FILES: usize = 200;
 #[derive(Debug)]
 pub struct SourcesAtStart {
     list: List,
+    encoded_list: Arc<[u8]>,
     texts: Vec<Vec<u8>>,
 }
 
@@ -32,13 +33,10 @@ impl SourcesAtStart {
     /// # Errors
     /// As [`Scan::read_sources`].
     pub fn read(root: &Path, cache_file: &Path) -> Result<Self, Error> {
-        let scan = Scan::read_sources(root, cache_file)?;
-        let mut files = Vec::new();
-        for location in scan.locations.values() {
-            if let Ok(found) = fs::metadata(&location.path) {
-                files.push((Reverse((found.ctime(), found.ctime_nsec())), &location.path));
-            }
-        }
+        // Finding what is left out lists each folder again, and only the submission reports it.
+        let scan = Scan::read_sources_with(root, cache_file, |_| Vec::new())?;
+        let locations = scan.locations.values();
+        let mut files = Vec::from_iter(locations.map(|it| (Reverse(it.changed), &it.path)));
         files.sort();
 
         let redacted = scan.texts.values().map(|text| text.to_vec());
@@ -46,7 +44,7 @@ impl SourcesAtStart {
             files.iter().take(MAX_RECENT_FILES).filter_map(|(_, path)| fs::read(path).ok());
         let mut room = MAX_TEXT_BYTES;
         let texts = redacted.chain(recent).filter(|text| take_room(&mut room, text)).collect();
-        Ok(Self { list: List::decode(&scan.list)?, texts })
+        Ok(Self { list: List::decode(&scan.list)?, encoded_list: scan.list, texts })
     }
 
     /// Returns the relative paths of the files.
@@ -69,6 +67,10 @@ impl SourcesAtStart {
         changes: &mut BTreeMap<PathBuf, Option<String>>,
     ) -> Result<(Vec<u8>, Vec<Vec<u8>>), Error> {
         let mut texts = self.texts.clone();
+        if changes.is_empty() {
+            return Ok((self.encoded_list.to_vec(), texts));
+        }
+
         let mut room = MAX_TEXT_BYTES;
         let mut entries = Vec::new();
         for mut entry in self.list.entries().iter().cloned() {

@@ -50,6 +50,15 @@ impl Scan {
     /// # Errors
     /// If there are too many.
     pub fn read_sources(root: &Path, cache_file: &Path) -> Result<Self, Error> {
+        Self::read_sources_with(root, cache_file, |walked| left_out(root, walked))
+    }
+
+    /// Like [`Self::read_sources`], but `find_left_out` lists the excluded paths.
+    pub(super) fn read_sources_with(
+        root: &Path,
+        cache_file: &Path,
+        find_left_out: impl FnOnce(&Walked) -> Vec<String>,
+    ) -> Result<Self, Error> {
         let since = SystemTime::now();
         let cache = DigestCache::read(cache_file);
         let mut walked = sources(root)?;
@@ -82,7 +91,7 @@ impl Scan {
         }
         redacted.sort();
 
-        walked.left_out = left_out(root, &walked);
+        walked.left_out = find_left_out(&walked);
         let scan = Self::of_walked(root, walked, &Additions::default(), &cache, cache_file, since)?;
         Ok(Self { files: scan.files + redacted.len(), redacted, texts, ..scan })
     }
