@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use muster_disk::is_daemon_data;
+
 const MAX_DEPTH: usize = 8;
 const MAX_FOLDERS: usize = 500;
 const MAX_ENTRIES_PER_FOLDER: usize = 5000;
@@ -14,6 +16,9 @@ const MAX_FILES_PER_FOLDER: usize = 1000;
 /// This many entries are listed even after the time is up, as it can be at once on a busy machine.
 const MIN_ENTRIES: usize = 500;
 const SKIPPED_NAMES: [&str; 3] = ["__pycache__", "node_modules", "site-packages"];
+/// These folders of a data directory change constantly, so they would use up the budget first. Its
+/// other folders are searched, because one such as `runs` may also be the program's.
+const DAEMON_FOLDERS: [&str; 2] = ["agent", "coordinator"];
 const SYSTEM_FOLDERS: [&str; 8] =
     ["/bin", "/dev", "/etc", "/lib", "/proc", "/sbin", "/sys", "/usr"];
 
@@ -108,6 +113,7 @@ fn is_skipped(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.starts_with('.')
         || SKIPPED_NAMES.contains(&&*name)
+        || DAEMON_FOLDERS.contains(&&*name) && is_daemon_data(path, false)
         || SYSTEM_FOLDERS.iter().any(|system| path == Path::new(system))
 }
 
@@ -124,5 +130,25 @@ mod tests {
         let roots = [folder.path().to_owned()];
         assert_eq!(event_files(&roots, Duration::ZERO).len(), MIN_ENTRIES);
         assert_eq!(event_files(&roots, Duration::from_secs(600)).len(), MIN_ENTRIES + 10);
+    }
+
+    #[test]
+    fn a_data_directory_does_not_use_up_the_budget() {
+        let project = tempfile::tempdir().unwrap();
+        let data = project.path().join("data");
+        let files = [data.join("runs/tfevents.1"), project.path().join("agent/tfevents.2")];
+        for file in &files {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "").unwrap();
+            let folder = fs::File::open(file.parent().unwrap()).unwrap();
+            folder.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        }
+        for index in 0..MAX_FOLDERS {
+            fs::create_dir_all(data.join(format!("agent/logs/{index}"))).unwrap();
+        }
+        fs::write(data.join(muster_disk::DATA_MARKER), "").unwrap();
+
+        let roots = [project.path().to_owned()];
+        assert_eq!(event_files(&roots, Duration::from_secs(600)), files.into());
     }
 }
