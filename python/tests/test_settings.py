@@ -90,7 +90,7 @@ def test_no_code_of_the_program_runs_and_its_files_are_closed_as_before(replica)
 
 def test_a_refused_option_and_the_parsers_of_libraries_and_other_ranks_give_nothing(tmp_path):
     parse = "import argparse; p = argparse.ArgumentParser(); p.add_argument('-a'); p.parse_args()"
-    library = "import calendar; calendar.main(['calendar', '2000']); import click, absl.app"
+    library = "import calendar; calendar.main(['2000']); import click, absl.app"
     cases = [(parse, "-a", 2, {}), (library, "", 0, {}), (parse, "", 0, {"LOCAL_RANK": "1"})]
     for index, (program, arguments, code, variables) in enumerate(cases):
         (tmp_path / str(index)).mkdir()

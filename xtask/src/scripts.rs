@@ -11,9 +11,9 @@ use crate::git::git;
 const UNCHECKED: &str = include_str!("../scripts/unchecked.txt");
 pub(crate) const PYTEST: &str = "pytest -q -p no:cacheprovider";
 const CARGO_DENY: &str = "cargo-deny=0.19.0";
-const NODE_PACKAGES: [&str; 2] = ["oxlint@1.99.0", "typescript@5.9.3"];
-const TSC_OPTIONS: &str = "--allowJs --checkJs --noEmit --target es2022 --module es2022 \
-    --moduleResolution bundler --lib es2024,dom,dom.iterable --pretty false";
+const NODE_PACKAGES: [&str; 2] = ["oxlint@1.101.0", "typescript@7.1.2"];
+const TSC_OPTIONS: &str = "--allowJs --checkJs --noEmit --strict false --target es2022 \
+    --module es2022 --moduleResolution bundler --lib es2024,dom,dom.iterable --pretty false";
 
 /// A virtual environment with pinned packages. Paths are relative to the workspace.
 struct PythonTools {

@@ -67,7 +67,8 @@ fn two_trainings_that_change_their_directories_survive_a_kill_in_the_second() {
 fn install_hydra(cluster: &TeamCluster) {
     let data = tempfile::tempdir().unwrap();
     let mut build = muster();
-    build.args(["env", "build", "python", "--packages", "hydra-core"]);
+    // Hydra 1.3 does not start with Python 3.14.
+    build.args(["env", "build", "python", "--packages", "hydra-core==1.4.0rc3"]);
     build.env("MUSTER_DATA_DIR", data.path()).env("MUSTER_ENVIRONMENTS", environments());
     let environment = Outcome::of(build.output().unwrap()).ok().stdout;
 

@@ -10,7 +10,7 @@ packages=$(dirname "$torch")
 mkdir -p "$2"
 out=$(realpath "$2")
 
-flags=(-std=c++20 -fPIC -shared -Wall -Wno-deprecated-declarations)
+flags=(-std=c++23 -fPIC -shared -Wall -Wno-deprecated-declarations)
 for folder in "$packages"/nvidia/{cu13,cuda_runtime,cuda_nvcc,cuda_cccl,nccl} "$torch"; do
     if [ -d "$folder/include" ]; then
         flags+=(-isystem "$folder/include")
