@@ -34,19 +34,3 @@ jobs:
       parts: ${{ matrix.parts }}
       options: ${{ matrix.options }}
       timeout-minutes: 90
-
-  oldest-rust:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    env:
-      # The `rust-version` of Cargo.toml.
-      RUSTUP_TOOLCHAIN: 1.90.0
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - uses: Swatinem/rust-cache@v2
-        with:
-          save-if: ${{ github.ref == 'refs/heads/main' }}
-      - run: cargo check --locked --workspace --all-targets

@@ -19,13 +19,13 @@ jobs:
     # The tests need root and Debian's packages. They create namespaces and containers, whose
     # overlays cannot be on the overlay of this container.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
       volumes:
         - /tmp
     env:
       # Pinned, because `verify` denies warnings and each new Rust adds some.
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
     steps:
       - uses: actions/checkout@v5
         with:
@@ -34,10 +34,15 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-node@v5
         with:
-          node-version: 22
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - name: Install the Python of the checks, which is newer than Debian's
+        run: |
+          micromamba create --yes --prefix /opt/python --override-channels --channel conda-forge \
+            "python=$(cat .python-version)" pip
+          echo /opt/python/bin >> "$GITHUB_PATH"
       - name: Let root use the checkout
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt

@@ -63,7 +63,9 @@ impl Api {
         for certificate in CertificateDer::pem_file_iter(authority).expect("a server has made it") {
             trusted.add(certificate.expect("it is PEM")).expect("it is a certificate");
         }
-        let config = ClientConfig::builder().with_root_certificates(trusted).with_no_client_auth();
+        let builder = ClientConfig::builder_with_provider(muster_trust::crypto_provider());
+        let builder = builder.with_safe_default_protocol_versions().expect("ring supports them");
+        let config = builder.with_root_certificates(trusted).with_no_client_auth();
         Self {
             connector: TlsConnector::from(Arc::new(config)),
             name: ServerName::try_from(name).expect("a name"),

@@ -57,6 +57,8 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-controllers",
     "muster-diagnosis",
     "muster-trust",
+    "muster-buckets",
+    "muster-oidc",
     "muster-privileges",
     "muster-environments",
     "muster-images",

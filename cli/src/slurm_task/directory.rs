@@ -1,6 +1,5 @@
 //! Keeps the directory of a Slurm job readable from other machines, and small after the job.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
@@ -40,7 +39,7 @@ const RECREATED: [&str; 13] = [
 const WITH_RESERVES: [&str; 4] = ["", "agent", "agent/trust", "trust"];
 
 /// Replaces the job's summaries whenever its runs change, until it is dropped.
-pub(super) async fn keep_summaries(directory: &JobDirectory, mut overview: Overview) -> Infallible {
+pub(super) async fn keep_summaries(directory: &JobDirectory, mut overview: Overview) -> ! {
     let mut written: Option<(Summaries, Instant)> = None;
     loop {
         let mut next = Instant::now() + Summaries::REFRESH_INTERVAL;

@@ -74,7 +74,7 @@ pub(super) async fn run(task: &Task, mut signals: Signals) -> Result<ExitCode, F
     let work = async {
         let watchdog = Watchdog::new(allocation, directory.clone(), attempt.clone());
         tokio::select! {
-            never = watchdog.run(&client, &task.time_limit) => match never {},
+            never = watchdog.run(&client, &task.time_limit) => never,
             signal = signals.next() => info!(signal, "saving the runs"),
         }
         // A full home must not prevent a save to another disk.
@@ -92,7 +92,7 @@ pub(super) async fn run(task: &Task, mut signals: Signals) -> Result<ExitCode, F
     let recorded_work = async {
         tokio::select! {
             result = work => result,
-            never = keep_summaries(directory, started.overview()) => match never {},
+            never = keep_summaries(directory, started.overview()) => never,
         }
     };
     let result = Box::pin(supervise_work(supervisor, recorded_work)).await;

@@ -70,7 +70,7 @@ impl Gateway {
         self.pools().iter().for_each(|pool| pool.close());
     }
 
-    pub(crate) async fn serve_upstreams(self: &Arc<Self>) -> Infallible {
+    pub(crate) async fn serve_upstreams(self: &Arc<Self>) -> ! {
         loop {
             let upstream = self.dialer.tunnels.next_upstream().await;
             if [HTTP_API_ROUTE, GRPC_API_ROUTE].contains(&upstream.route.as_str()) {

@@ -103,8 +103,8 @@ impl Gateway {
         tokio::select! {
             ended = self.follow() => ended,
             ended = report::announce(&self) => ended,
-            never = report::report_load(&self) => match never {},
-            never = self.serve_upstreams() => match never {},
+            never = report::report_load(&self) => never,
+            never = self.serve_upstreams() => never,
         }
     }
 

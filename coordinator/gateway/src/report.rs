@@ -60,7 +60,7 @@ impl Reporter {
 }
 
 /// Reports the load and closes idle connections. Without requests, it has no timer.
-pub(crate) async fn report_load(gateway: &Gateway) -> Infallible {
+pub(crate) async fn report_load(gateway: &Gateway) -> ! {
     loop {
         gateway.meters.activity().await;
         let mut reporter = Reporter::default();

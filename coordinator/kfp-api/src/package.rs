@@ -74,9 +74,10 @@ fn from_zip(bytes: &[u8]) -> Result<Vec<u8>, Error> {
         return Err(Error::TooManyEntries);
     }
     let mut archive = zip::ZipArchive::new(Cursor::new(bytes))?;
-    let names: Vec<&str> = archive.file_names().filter(|name| is_yaml(name)).collect();
+    let mut names = archive.file_names().collect::<Result<Vec<_>, _>>()?;
+    names.retain(|name| is_yaml(name));
     let name = match (names.iter().find(|name| is_default_name(name)), &names[..]) {
-        (Some(name), _) | (None, [name]) => (*name).to_owned(),
+        (Some(name), _) | (None, [name]) => name.to_string(),
         (None, names) => return Err(Error::NoSinglePipeline { yaml_files: names.len() }),
     };
     Ok(read_bounded(archive.by_name(&name)?).map_err(ZipError::Io)?)

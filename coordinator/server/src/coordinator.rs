@@ -252,7 +252,7 @@ where
     F: Future<Output = Result<Infallible, DriverError>>,
 {
     match task.await {
-        Ok(never) => match never {},
+        Ok(never) => never,
         Err(DriverError::Stopping) => std::future::pending().await,
         Err(error) => Err(error),
     }

@@ -111,7 +111,7 @@ impl BoundGateway {
         tasks.spawn(LISTENER_TASK, async move {
             tokio::select! {
                 () = serving.serve(incoming) => Ok::<(), io::Error>(()),
-                never = accept_loop => match never {},
+                never = accept_loop => never,
             }
         });
         gateway

@@ -124,7 +124,7 @@ impl Leader {
             let ended = tokio::select! {
                 deposed = self.driver.deposed() => deposed,
                 ended = self.lead() => match ended {
-                    Ok(never) => match never {},
+                    Ok(never) => never,
                     Err(error) => error,
                 },
             };

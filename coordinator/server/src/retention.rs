@@ -51,7 +51,7 @@ pub(crate) async fn expire_jobs_without_outputs(
         driver.leads().await?;
         postponed.retain(|_, (outputs, _)| *outputs == Outputs::Present);
         tokio::select! {
-            never = inspect_expired_jobs(&driver, &agents, &mut postponed) => match never {},
+            never = inspect_expired_jobs(&driver, &agents, &mut postponed) => never,
             ended = driver.deposed() => {
                 if matches!(ended, DriverError::Stopping) {
                     return Err(ended);
@@ -67,7 +67,7 @@ async fn inspect_expired_jobs(
     driver: &Driver,
     agents: &Arc<AgentCalls>,
     postponed: &mut Postponed,
-) -> Infallible {
+) -> ! {
     let mut with_copies = JobsWithCopies::default();
     loop {
         tokio::time::sleep(SCAN_INTERVAL).await;

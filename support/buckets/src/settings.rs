@@ -122,8 +122,7 @@ pub(crate) fn trimmed(value: Option<String>) -> Option<String> {
 pub(crate) fn client_options(
     setting: &dyn Fn(&str) -> Option<String>,
 ) -> Result<ClientOptions, Error> {
-    // This fails only if a provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    muster_trust::install_crypto_provider();
     let options = ClientOptions::new()
         .with_allow_http(true)
         .with_allow_invalid_certificates(accepts_any_certificate(setting))

@@ -127,7 +127,7 @@ async fn the_region_of_a_bucket_is_followed_and_objects_are_deleted_one_by_one()
 #[tokio::test]
 async fn an_upload_may_take_longer_than_a_server_may_be_silent() {
     const READ_TIMEOUT: Duration = Duration::from_millis(20);
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    muster_trust::install_crypto_provider();
     let bucket = Bucket {
         credentials: None,
         guard: None,

@@ -22,8 +22,7 @@ pub(crate) struct HttpClient {
 
 impl HttpClient {
     pub(crate) fn new(config: &Config, issuer: &Url) -> Result<Self, String> {
-        // This fails only if a provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        muster_trust::install_crypto_provider();
         let mut builder = reqwest::Client::builder()
             .redirect(reqwest::redirect::Policy::none())
             .timeout(REQUEST_TIMEOUT)

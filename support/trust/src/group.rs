@@ -13,7 +13,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::tls::provider;
+use crate::tls::crypto_provider;
 
 const GROUP_SERVER_NAME: &str = "group.muster";
 
@@ -51,12 +51,13 @@ impl Group {
         let certificate = CertificateDer::from_pem_slice(pem)?;
         let mut roots = RootCertStore::empty();
         roots.add(certificate.clone())?;
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone().into(), provider());
-        let server = ServerConfig::builder_with_provider(provider())
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(roots.clone().into(), crypto_provider());
+        let server = ServerConfig::builder_with_provider(crypto_provider())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(clients.build()?)
             .with_single_cert(vec![certificate.clone()], key.clone_key())?;
-        let client = ClientConfig::builder_with_provider(provider())
+        let client = ClientConfig::builder_with_provider(crypto_provider())
             .with_protocol_versions(&[&TLS13])?
             .with_root_certificates(roots)
             .with_client_auth_cert(vec![certificate], key)?;
@@ -95,7 +96,7 @@ mod tests {
         let other = Group::of(&Group::new_key().unwrap()).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(key.as_bytes()).unwrap()).unwrap();
-        let config = ClientConfig::builder_with_provider(provider());
+        let config = ClientConfig::builder_with_provider(crypto_provider());
         let config = config.with_protocol_versions(&[&TLS13]).unwrap();
         let config = config.with_root_certificates(roots).with_no_client_auth();
         let keyless = Group { connector: Arc::new(config).into(), ..ours.clone() };

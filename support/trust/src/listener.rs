@@ -319,7 +319,7 @@ impl Drop for PendingGuard {
     }
 }
 
-async fn accept(socket: TcpListener, handshakes: Arc<Handshakes>) -> Infallible {
+async fn accept(socket: TcpListener, handshakes: Arc<Handshakes>) -> ! {
     let mut running = JoinSet::new();
     let pending = Pending::default();
     let mut backoff = ACCEPT_BACKOFF;

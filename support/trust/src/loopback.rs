@@ -55,7 +55,7 @@ impl Loopback {
         let certificate = CertificateDer::from(signed);
         let key = PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes())
             .map_err(crypto("a key cannot be read"))?;
-        let mut config = ServerConfig::builder_with_provider(tls::provider())
+        let mut config = ServerConfig::builder_with_provider(tls::crypto_provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(crypto("TLS 1.3"))?
             .with_no_client_auth()

@@ -85,7 +85,7 @@ impl RenewalProof {
         // These are the checks of a TLS handshake, at the time when the certificate was issued.
         let roots = authority.certificate().roots().map_err(|_| Error::Issuer)?;
         let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider());
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::crypto_provider());
         let verifier = verifier.build().map_err(|_| Error::Issuer)?;
         let seconds = u64::try_from(issued.time).map_err(|_| Error::Issuer)?;
         let since_epoch = Duration::from_secs(seconds);

@@ -119,7 +119,7 @@ impl SiteCertificates {
     }
 
     /// Reloads the certificates when their files change, and warns before they expire.
-    pub async fn watch(self) -> Infallible {
+    pub async fn watch(self) -> Result<(), Infallible> {
         if self.0.is_empty() {
             return std::future::pending().await;
         }

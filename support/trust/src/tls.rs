@@ -22,8 +22,16 @@ pub(crate) const HTTP1: &[u8] = b"http/1.1";
 const TLS13_SUPPORTED: &str = "ring supports TLS 1.3";
 const CA_VALIDATED: &str = "the authority's certificate was checked when it was read";
 
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+/// Returns the cryptography that every TLS connection uses.
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "see `ring` in docs/development/dependencies.md")]
     Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Makes [`crypto_provider`] the default of this process, which reqwest needs.
+pub fn install_crypto_provider() {
+    // This fails only if a provider is already installed.
+    let _ = Arc::unwrap_or_clone(crypto_provider()).install_default();
 }
 
 /// Builds a server configuration. Clients may have no certificate, but one from another authority
@@ -34,7 +42,7 @@ pub(crate) fn server(
     protocols: &[&[u8]],
 ) -> Arc<ServerConfig> {
     let roots = Arc::new(identity.ca().roots().expect(CA_VALIDATED));
-    let clients = WebPkiClientVerifier::builder_with_provider(roots, provider())
+    let clients = WebPkiClientVerifier::builder_with_provider(roots, crypto_provider())
         .allow_unauthenticated()
         .build()
         .expect("there is an authority");
@@ -56,7 +64,7 @@ fn server_with(
     site: SiteCertificates,
     protocols: &[&[u8]],
 ) -> Arc<ServerConfig> {
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect(TLS13_SUPPORTED)
         .with_client_cert_verifier(clients)
@@ -81,9 +89,11 @@ pub(crate) enum TrustAnchor {
 pub(crate) fn client(anchor: TrustAnchor, identity: Option<&Identity>) -> Arc<ClientConfig> {
     let verifier: Arc<dyn ServerCertVerifier> = match anchor {
         TrustAnchor::Ca(ca) => verifier(&ca),
-        TrustAnchor::Pinned(fingerprint) => Arc::new(Pinned { fingerprint, provider: provider() }),
+        TrustAnchor::Pinned(fingerprint) => {
+            Arc::new(Pinned { fingerprint, provider: crypto_provider() })
+        }
     };
-    let builder = ClientConfig::builder_with_provider(provider())
+    let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect(TLS13_SUPPORTED)
         .dangerous()
@@ -99,7 +109,7 @@ pub(crate) fn client(anchor: TrustAnchor, identity: Option<&Identity>) -> Arc<Cl
 
 /// Builds the configuration of a client without a certificate that trusts these authorities.
 pub(crate) fn client_with_roots(roots: RootCertStore) -> ClientConfig {
-    ClientConfig::builder_with_provider(provider())
+    ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect(TLS13_SUPPORTED)
         .with_root_certificates(roots)
@@ -108,7 +118,7 @@ pub(crate) fn client_with_roots(roots: RootCertStore) -> ClientConfig {
 
 fn verifier(ca: &CaCertificate) -> Arc<WebPkiServerVerifier> {
     let roots = Arc::new(ca.roots().expect(CA_VALIDATED));
-    WebPkiServerVerifier::builder_with_provider(roots, provider())
+    WebPkiServerVerifier::builder_with_provider(roots, crypto_provider())
         .build()
         .expect("there is an authority")
 }

@@ -27,10 +27,10 @@ pub(crate) fn dot(a: &[f64], b: &[f64]) -> f64 {
     // Use eight accumulators, which the processor can add in parallel. The order of additions is
     // the same on every machine.
     let mut sums = [0.0; 8];
-    let a = a.chunks_exact(8);
-    let b = b.chunks_exact(8);
-    let rest: f64 = a.remainder().iter().zip(b.remainder()).map(|(a, b)| a * b).sum();
-    for (a, b) in a.zip(b) {
+    let (a, rest_of_a) = a.as_chunks::<8>();
+    let (b, rest_of_b) = b.as_chunks::<8>();
+    let rest: f64 = rest_of_a.iter().zip(rest_of_b).map(|(a, b)| a * b).sum();
+    for (a, b) in a.iter().zip(b) {
         for (sum, (a, b)) in sums.iter_mut().zip(a.iter().zip(b)) {
             *sum += a * b;
         }

@@ -74,7 +74,7 @@ pub(crate) async fn start(data: &Path, tasks: &Tasks) -> Result<(), Error> {
     let mut lender = Lender { identity, folders, written: String::new(), renewed: None };
     // The task repeats an attempt that takes longer.
     let _ = tokio::time::timeout(START_TIMEOUT, lender.renew()).await;
-    tasks.spawn(RENEWAL, async move { Err::<(), _>(lender.run().await) });
+    tasks.spawn(RENEWAL, lender.run());
     Ok(())
 }
 
@@ -86,7 +86,7 @@ struct Lender {
 }
 
 impl Lender {
-    async fn run(mut self) -> Infallible {
+    async fn run(mut self) -> Result<(), Infallible> {
         loop {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
             self.renew().await;

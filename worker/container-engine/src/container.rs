@@ -11,8 +11,8 @@ use bollard::models::{
     HostConfigLogConfig, ResourcesUlimits,
 };
 use bollard::query_parameters::{
-    AttachContainerOptionsBuilder, CreateContainerOptionsBuilder, KillContainerOptionsBuilder,
-    ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
+    AttachContainerOptionsBuilder, CreateContainerOptionsBuilder, InspectImageOptions,
+    KillContainerOptionsBuilder, ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
 };
 use muster_shim::Failure;
 use muster_shim::machine::cgroup::CPU_PERIOD_MICROS;
@@ -70,7 +70,8 @@ impl Engine {
         let user = match container.security.user {
             Some(user) => user.to_string(),
             None => {
-                let image = self.api.inspect_image(&container.image).await;
+                let image =
+                    self.api.inspect_image(&container.image, None::<InspectImageOptions>).await;
                 let image = image.map_err(|error| not_started(&error))?;
                 image.config.and_then(|config| config.user).unwrap_or_default()
             }
@@ -158,7 +159,8 @@ impl Engine {
     }
 
     pub async fn start(&self, name: &str) -> Result<(), Failure> {
-        self.api.start_container(name, None).await.map_err(|error| not_started(&error))
+        self.api.start_container(name, None).await.map_err(|error| not_started(&error))?;
+        Ok(())
     }
 
     /// Returns the status of a container, or `None` if it does not exist or was never started.

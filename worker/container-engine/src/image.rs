@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use bollard::auth::DockerCredentials;
 use bollard::errors::Error as ApiError;
-use bollard::query_parameters::CreateImageOptionsBuilder;
+use bollard::query_parameters::{
+    CreateImageOptionsBuilder, ExportImageOptions, InspectImageOptions,
+};
 use muster_model::{PullPolicy, StartFailure};
 use muster_shim::Failure;
 use tokio_stream::StreamExt as _;
@@ -75,7 +77,7 @@ impl Engine {
 
     /// Writes an image to `archive`, as `docker save` does.
     pub async fn export(&self, id: &str, archive: &mut impl std::io::Write) -> Result<(), Failure> {
-        let mut chunks = std::pin::pin!(self.api.export_image(id));
+        let mut chunks = std::pin::pin!(self.api.export_image(id, None::<ExportImageOptions>));
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.map_err(|error| Failure::transient(error_message(&error)))?;
             archive.write_all(&chunk).map_err(|error| Failure::transient(error.to_string()))?;
@@ -85,7 +87,7 @@ impl Engine {
 
     /// Returns the id of an image if the engine has it.
     pub async fn local_image(&self, name: &str) -> Result<Option<String>, Failure> {
-        match self.api.inspect_image(name).await {
+        match self.api.inspect_image(name, None::<InspectImageOptions>).await {
             Ok(found) => Ok(found.id),
             Err(error) if is_missing(&error) => Ok(None),
             Err(error) => {

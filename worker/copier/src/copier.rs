@@ -3,7 +3,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::future::pending;
 use std::io::{self, Write as _};
@@ -148,7 +147,7 @@ async fn serve_shim(setup: Setup) -> Result<()> {
     tokio::select! {
         result = send_reports => result,
         result = receive_orders => result,
-        never = Box::pin(copier.execute_orders(&listener)) => match never {},
+        never = Box::pin(copier.execute_orders(&listener)) => never,
     }
 }
 
@@ -164,7 +163,7 @@ async fn listen(address: &str) -> io::Result<TcpListener> {
 
 impl Copier {
     /// Works on all parts of the order concurrently.
-    async fn execute_orders(&self, listener: &TcpListener) -> Infallible {
+    async fn execute_orders(&self, listener: &TcpListener) -> ! {
         let serve = async |first: FirstCopier| self.serve_peers(listener, &first).await;
         let copy = async |checkpoint: Committed| {
             let attempt = async || self.copy_to_neighbor(checkpoint).await;
@@ -202,7 +201,7 @@ impl Copier {
         &self,
         select: fn(&CopierOrder) -> Option<T>,
         task: impl AsyncFn(T),
-    ) -> Infallible {
+    ) -> ! {
         let mut orders = self.order.subscribe();
         loop {
             let current = select(&orders.borrow());

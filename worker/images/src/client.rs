@@ -1,7 +1,6 @@
 //! The client of a repository in a registry and its mirrors.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
@@ -460,7 +459,7 @@ pub(crate) fn tls_config(registries: &Registries) -> Result<ClientConfig, Error>
             return Err(Error::Authority { file: file.clone() });
         }
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = muster_trust::crypto_provider();
     let builder = ClientConfig::builder_with_provider(provider);
     // ring supports every version.
     let builder = builder.with_safe_default_protocol_versions();

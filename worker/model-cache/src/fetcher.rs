@@ -153,8 +153,7 @@ pub async fn download_to(
     variables: BTreeMap<String, String>,
     folder: PathBuf,
 ) -> Result<(), TaskError> {
-    // This fails only if a provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    muster_trust::install_crypto_provider();
     let settings = Settings::from_layers(uri, [variables]);
     let remote = Remote {
         uri: uri.to_owned(),
@@ -177,8 +176,7 @@ fn read_task() -> Result<Task, Error> {
 }
 
 fn execute(task: Task) -> Result<Value, Error> {
-    // This fails only if a provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    muster_trust::install_crypto_provider();
     Ok(match task {
         Task::List(remote) => json!(muster_service::block_on(download::list(&remote))??),
         Task::Download { remote, to, partial } => {

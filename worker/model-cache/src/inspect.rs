@@ -203,7 +203,10 @@ fn has_program(file: &Path) -> bool {
         File::open(file).ok().and_then(|file| zip::ZipArchive::new(BufReader::new(file)).ok());
     let markers = ["constants.pkl", "archive_format", "serialized_exported_program.json"];
     archive.is_some_and(|archive| {
-        archive.file_names().any(|name| markers.iter().any(|marker| name.ends_with(marker)))
+        archive
+            .file_names()
+            .flatten()
+            .any(|name| markers.iter().any(|marker| name.ends_with(marker)))
     })
 }
 

@@ -44,8 +44,8 @@ pub(crate) async fn serve(
 /// Returns a new key. The protocol needs one, but the exec session already identifies the replica.
 fn host_key() -> Ed25519Keypair {
     let mut seed = [0; 32];
-    for half in seed.chunks_exact_mut(16) {
-        half.copy_from_slice(Uuid::new_v4().as_bytes());
+    for half in seed.as_chunks_mut::<16>().0 {
+        *half = Uuid::new_v4().into_bytes();
     }
     Ed25519Keypair::from_seed(&seed)
 }

@@ -10,7 +10,7 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use russh_sftp::protocol::{self, FileAttributes, Packet, StatusCode};
+use russh_sftp::protocol::{self, FileAttributes, Packet, SftpHandle, StatusCode};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
 /// The limit of OpenSSH, which its clients keep to.
@@ -61,8 +61,8 @@ fn failure(id: u32, error: &io::Error) -> Packet {
 /// The open files and directories, by their handles.
 #[derive(Default)]
 struct Server {
-    files: HashMap<String, File>,
-    directories: HashMap<String, ReadDir>,
+    files: HashMap<SftpHandle, File>,
+    directories: HashMap<SftpHandle, ReadDir>,
     handles_issued: u64,
 }
 
@@ -127,12 +127,12 @@ impl Server {
         }
     }
 
-    fn new_handle(&mut self) -> String {
+    fn new_handle(&mut self) -> SftpHandle {
         self.handles_issued += 1;
-        self.handles_issued.to_string()
+        self.handles_issued.to_string().into()
     }
 
-    fn file(&self, handle: &str) -> io::Result<&File> {
+    fn file(&self, handle: &SftpHandle) -> io::Result<&File> {
         self.files.get(handle).ok_or_else(unknown_handle)
     }
 
@@ -151,7 +151,7 @@ impl Server {
         Ok(protocol::Handle { id: open.id, handle }.into())
     }
 
-    fn close(&mut self, handle: &str) -> io::Result<()> {
+    fn close(&mut self, handle: &SftpHandle) -> io::Result<()> {
         match self.files.remove(handle) {
             // Network file systems report a failed write only now, and `drop` would ignore that.
             Some(file) => Ok(nix::unistd::close(file)?),

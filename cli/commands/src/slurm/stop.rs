@@ -2,7 +2,6 @@
 //!
 //! The first task of the job's step does this, because the commands may be detached or killed.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use muster_client::{Client, GangStage, JobPhases, api};
@@ -111,7 +110,7 @@ impl Watchdog {
 
     /// Suspends the runs that can save, once the allocation is about to end. The others continue
     /// until Slurm stops them. `announcement` is notified by a signal before the time limit.
-    pub async fn run(mut self, client: &Client, announcement: &Notify) -> Infallible {
+    pub async fn run(mut self, client: &Client, announcement: &Notify) -> ! {
         loop {
             if tokio::time::timeout(CHECK_INTERVAL, announcement.notified()).await.is_ok() {
                 self.end.get_or_insert(AllocationEnd::TimeLimit);

@@ -1,7 +1,6 @@
 //! Reads and patches objects in the namespace of this pod, as its service account.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use reqwest::header::CONTENT_TYPE;
@@ -98,7 +97,7 @@ fn trusting(pem: &str) -> Result<ClientConfig, Box<dyn std::error::Error>> {
         roots.add(certificate?)?;
     }
 
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = muster_trust::crypto_provider();
     let config = ClientConfig::builder_with_provider(provider);
     Ok(config
         .with_safe_default_protocol_versions()?

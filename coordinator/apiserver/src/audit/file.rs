@@ -141,11 +141,11 @@ impl RotatingFile {
             (file, size) = (self.open()?, 0);
         }
         // A crash or a full disk may have cut the last line short.
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         if size > 0 {
             file.read_exact_at(&mut last, size - 1)?;
         }
-        if last != [b'\n'] {
+        if last != *b"\n" {
             file.write_all(b"\n")?;
         }
         file.write_all(lines)

@@ -124,7 +124,7 @@ fn the_same_rules_hold_for_jobs_and_plain_objects() {
 
         let created = member.write("kubectl", kind, Change::Create(object.clone()));
         assert!(matches!(created, Ok(Outcome::Created)), "{kind}: {created:?}");
-        let exists = member.write("kubectl", kind, Change::Create(object.clone()));
+        let exists = member.write("kubectl", kind, Change::Create(object));
         let first = member.get(kind);
         let uid = first["metadata"]["uid"].as_str().expect("it has one").to_owned();
         assert!(
@@ -134,7 +134,7 @@ fn the_same_rules_hold_for_jobs_and_plain_objects() {
 
         let same = member.write("kubectl", kind, Change::Replace(first.clone()));
         assert!(matches!(same, Ok(Outcome::Unchanged)), "{kind}: {same:?}");
-        let other = member.write("kubectl", kind, Change::Replace(changed.clone()));
+        let other = member.write("kubectl", kind, Change::Replace(changed));
         assert!(matches!(other, Ok(Outcome::Configured)), "{kind}: {other:?}");
 
         let late = member.write("kubectl", kind, Change::Replace(first));

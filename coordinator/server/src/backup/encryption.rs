@@ -286,7 +286,7 @@ mod tests {
 
         let text = "k".repeat(44);
         assert_eq!(read(format!("\u{feff}{text}\r\n").as_bytes(), 0o640).unwrap(), text.as_bytes());
-        let binary = [&[b' '][..], &[0xff; 31]].concat();
+        let binary = [b" ".as_slice(), &[0xff; 31]].concat();
         assert_eq!(read(&binary, 0o600).unwrap(), binary);
         assert!(matches!(read(text.as_bytes(), 0o644), Err(BackupKeyError::Public(_))));
         assert!(matches!(read(b"password\n", 0o600), Err(BackupKeyError::Length(_))));

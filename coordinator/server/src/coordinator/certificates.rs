@@ -37,9 +37,6 @@ impl Coordinator {
             }
         }
 
-        tasks.spawn(RELOAD_TASK, async move {
-            let never: Result<(), std::convert::Infallible> = Err(site.watch().await);
-            never
-        });
+        tasks.spawn(RELOAD_TASK, site.watch());
     }
 }

@@ -186,7 +186,7 @@ impl Coordinator {
             let incoming = acceptor.divert(incoming).filter_map(divert_http);
             tokio::select! {
                 served = server.serve_with_incoming_shutdown(incoming, stop.cancelled_owned()) => served,
-                never = accept_loop => match never {},
+                never = accept_loop => never,
                 () = linger_after(&driver_stopped) => Ok(()),
             }
         });
@@ -246,7 +246,7 @@ fn serve_http(
         let routes = router(http, api_routes);
         tokio::select! {
             () = serve_connections(incoming, routes, &connections) => Ok::<(), io::Error>(()),
-            never = accept_loop => match never {},
+            never = accept_loop => never,
         }
     });
 }

@@ -1,6 +1,5 @@
 //! Recovers a coordinator's state and starts its tasks.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use muster_apiserver::audit::AuditLog;
@@ -262,11 +261,7 @@ impl Coordinator {
         };
 
         self.watch_site_certificates(tasks);
-        let renewer = https.clone();
-        tasks.spawn(RENEW_TASK, async move {
-            let never: Result<(), Infallible> = Err(renewer.renew().await);
-            never
-        });
+        tasks.spawn(RENEW_TASK, https.clone().renew());
 
         let peers = PeerContext {
             cluster: cluster.clone(),

@@ -159,7 +159,7 @@ impl Trust {
     }
 
     /// Renews the member's and the operator's certificates before they expire. Never returns.
-    pub(crate) async fn renew(self) -> Infallible {
+    pub(crate) async fn renew(self) -> Result<(), Infallible> {
         loop {
             while !self.is_renewal_due() {
                 tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;

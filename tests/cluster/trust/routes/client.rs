@@ -22,7 +22,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use super::table::Row;
 
@@ -69,7 +69,7 @@ impl Client {
     pub(super) fn new(authority: &Path, identity: Option<&Path>, bearer: Option<&str>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(authority).expect("a certificate")).expect("a CA");
-        let builder = ClientConfig::builder_with_provider(crypto::ring::default_provider().into());
+        let builder = ClientConfig::builder_with_provider(muster_trust::crypto_provider());
         let builder = builder.with_safe_default_protocol_versions().expect("ring supports them");
         let builder = builder.with_root_certificates(roots);
         let tls = match identity {

@@ -60,7 +60,7 @@ impl Source for OtherAgent {
 /// once they have expired.
 pub(super) fn local_images(root: &Path, tasks: &Tasks) -> Arc<dyn Source> {
     let folder = root.to_owned();
-    tasks.spawn(EXPIRE_DOWNLOADS, async move { Err::<(), _>(expire_downloads(&folder).await) });
+    tasks.spawn(EXPIRE_DOWNLOADS, async move { expire_downloads(&folder).await });
     Arc::new(LocalImages(root.to_owned()))
 }
 
@@ -76,7 +76,7 @@ impl Source for LocalImages {
     }
 }
 
-async fn expire_downloads(root: &Path) -> Infallible {
+async fn expire_downloads(root: &Path) -> Result<(), Infallible> {
     let mut ticks = tokio::time::interval(EXPIRY_INTERVAL);
     loop {
         ticks.tick().await;

@@ -265,7 +265,7 @@ async fn call_leader<T, Call: Future<Output = Result<Response<T>, Status>>>(
 }
 
 /// Renews the certificate before each expiry, or else as soon as possible after it. Never returns.
-pub(super) async fn renew(identity: Identity, link: Link, data: PathBuf) -> Infallible {
+pub(super) async fn renew(identity: Identity, link: Link, data: PathBuf) -> Result<(), Infallible> {
     let path = data.join(IDENTITY_FILE);
     loop {
         identity.renewal_due().await;

@@ -140,7 +140,7 @@ impl PeerListener {
                 .serve_with_incoming(incoming);
             tokio::select! {
                 served = served => served,
-                never = driven => match never { },
+                never = driven => never,
             }
         });
     }

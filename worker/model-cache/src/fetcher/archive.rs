@@ -57,7 +57,7 @@ fn unpack_zip(reader: BufReader<File>, folder: &Folder, limit: u64) -> Result<()
     }
     for index in 0..archive.len() {
         let entry = archive.by_index(index)?;
-        let name = PathBuf::from(entry.name().replace('\\', "/"));
+        let name = PathBuf::from(entry.name()?.replace('\\', "/"));
         let size = entry.size();
         if entry.is_symlink() {
             return Err(Error::SpecialFile(name));

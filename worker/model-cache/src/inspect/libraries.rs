@@ -173,10 +173,10 @@ pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
 /// Only the archives of `torch.export` name a version.
 fn torch_version(file: &Path) -> Option<String> {
     let mut archive = zip::ZipArchive::new(BufReader::new(File::open(file).ok()?)).ok()?;
-    let is_program = |name: &&str| {
+    let is_program = |name: &str| {
         name.ends_with("models/model.json") || name.ends_with("serialized_exported_program.json")
     };
-    let name = archive.file_names().find(is_program)?.to_owned();
+    let name = archive.file_names().flatten().find(|name| is_program(name))?.into_owned();
     let program = ends_of_stream(archive.by_name(&name).ok()?);
     version_after(&program, b"\"torch_version\"")
 }

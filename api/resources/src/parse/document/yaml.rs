@@ -92,13 +92,13 @@ impl<'t> Composer<'t> {
         loop {
             let (event, span) = self.next()?;
             match event {
-                Event::StreamEnd => return Ok(documents),
-                Event::DocumentEnd => {
+                Event::StreamEnd { .. } => return Ok(documents),
+                Event::DocumentEnd { .. } => {
                     self.number += 1;
                     self.anchors.clear();
                     self.added = 0;
                 }
-                Event::StreamStart | Event::DocumentStart(..) => {}
+                Event::StreamStart { .. } | Event::DocumentStart { .. } => {}
                 event => {
                     let place = self.place(&span);
                     let node = self.node(event, &span, 0)?;
@@ -112,7 +112,7 @@ impl<'t> Composer<'t> {
         match self.events.next_event() {
             Some(Ok(found)) => Ok(found),
             Some(Err(error)) => Err(self.syntax(&error)),
-            None => Ok((Event::StreamEnd, Span::default())),
+            None => Ok((Event::stream_end(), Span::default())),
         }
     }
 
@@ -122,10 +122,10 @@ impl<'t> Composer<'t> {
             self.anchors.insert(id, None);
         }
         let node = match event {
-            Event::Scalar(text, style, _, tag) => self.scalar(&text, style, tag, span)?,
-            Event::SequenceStart(..) => self.sequence(span, depth + 1)?,
-            Event::MappingStart(..) => self.mapping(span, depth + 1)?,
-            Event::Alias(id) => return self.alias(id, span, depth),
+            Event::Scalar { value, style, tag, .. } => self.scalar(&value, style, tag, span)?,
+            Event::SequenceStart { .. } => self.sequence(span, depth + 1)?,
+            Event::MappingStart { .. } => self.mapping(span, depth + 1)?,
+            Event::Alias { anchor_id, .. } => return self.alias(anchor_id, span, depth),
             _ => {
                 return Err(Error::Syntax {
                     place: self.place(span),
@@ -153,7 +153,7 @@ impl<'t> Composer<'t> {
             None if self.dialect == Dialect::Python && ["y", "Y", "n", "N"].contains(&text) => {
                 Ok(text.into())
             }
-            None if style == ScalarStyle::Plain => scalar::resolve(text),
+            None if matches!(style, ScalarStyle::Plain { .. }) => scalar::resolve(text),
             None => Ok(text.into()),
             Some(tag) => match tag.suffix_in_namespace(CORE_TAG_PREFIX) {
                 Some(core) => scalar::resolve_tagged(&core, text),
@@ -175,7 +175,7 @@ impl<'t> Composer<'t> {
         let mut height = 0;
         loop {
             let (event, span) = self.next()?;
-            if matches!(event, Event::SequenceEnd) {
+            if matches!(event, Event::SequenceEnd { .. }) {
                 break;
             }
             let item = self.node(event, &span, depth)?;
@@ -192,7 +192,7 @@ impl<'t> Composer<'t> {
         let mut size = 3;
         loop {
             let (event, span) = self.next()?;
-            if matches!(event, Event::MappingEnd) {
+            if matches!(event, Event::MappingEnd { .. }) {
                 break;
             }
 
@@ -272,8 +272,8 @@ impl<'t> Composer<'t> {
 /// Whether a key is the merge key `<<`.
 fn is_merge(event: &Event<'_>) -> bool {
     match event {
-        Event::Scalar(text, ScalarStyle::Plain, _, None) => text == "<<",
-        Event::Scalar(text, _, _, Some(tag)) => text == "<<" && tag.suffix() == "merge",
+        Event::Scalar { value, style: ScalarStyle::Plain { .. }, tag: None, .. } => value == "<<",
+        Event::Scalar { value, tag: Some(tag), .. } => value == "<<" && tag.suffix() == "merge",
         _ => false,
     }
 }

@@ -29,8 +29,7 @@ pub(super) struct Bucket {
 
 impl Bucket {
     pub(super) async fn list(uri: &str) -> Result<Self, Failure> {
-        // This fails only if a provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        muster_trust::install_crypto_provider();
         let location = Location::for_process(uri).map_err(refused)?;
         Ok(Self { objects: objects(&location).await?, location })
     }

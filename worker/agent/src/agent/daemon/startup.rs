@@ -1,7 +1,6 @@
 //! The agent's startup.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -483,10 +482,7 @@ fn bind_watcher(
 }
 
 fn keep_renewing(certificate: Certificate, link: Link, data: PathBuf, tasks: &Tasks) {
-    tasks.spawn(RENEW_CERTIFICATE, async move {
-        let never: Result<(), Infallible> = Err(enrol::renew(certificate, link, data).await);
-        never
-    });
+    tasks.spawn(RENEW_CERTIFICATE, enrol::renew(certificate, link, data));
 }
 
 fn all_reduces(

@@ -16,7 +16,6 @@ mod places;
 mod searching;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -154,9 +153,9 @@ impl Watch {
     }
 
     /// Reports the code whenever the program has read another version of a file.
-    pub(super) async fn report_changes(watch: Option<&Self>) -> Infallible {
+    pub(super) async fn report_changes(watch: Option<&Self>) -> ! {
         let Some((watch, sources)) = watch.and_then(|it| Some((it, it.sources.as_ref()?))) else {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         };
         let mut backoff = POLL_BACKOFF;
         let mut last_length = None;

@@ -379,7 +379,7 @@ impl Replica {
         let exit = tokio::select! {
             exit = self.wait_for_shim(&mut shim, link) => exit,
             never = evict => never,
-            never = Watch::report_changes(watch.as_ref()) => match never {},
+            never = Watch::report_changes(watch.as_ref()) => never,
         };
         if let Some(watch) = watch {
             let has_run = !matches!(exit.status, ExitStatus::NeverStarted);

@@ -34,8 +34,8 @@ impl Means {
         }
 
         if self.intervals.len() == self.max_intervals {
-            let pairs = self.intervals.chunks_exact(2);
-            self.intervals = pairs.map(|pair| join(pair[0], pair[1])).collect();
+            let (pairs, _) = self.intervals.as_chunks();
+            self.intervals = pairs.iter().map(|&[first, second]| join(first, second)).collect();
             self.values_per_interval *= 2;
         }
         self.intervals.push(single);

@@ -87,7 +87,7 @@ pub(in crate::runtime::process) async fn gather(
     }
     let (name, inside) = path.split_once('/').unwrap_or((path, "."));
     let inside: PathBuf = Path::new(".").join(inside).components().collect();
-    let inside = inside.strip_prefix(".").ok().filter(|rest| *rest != "").unwrap_or(&inside);
+    let inside = inside.strip_prefix(".").ok().filter(|rest| !rest.is_empty()).unwrap_or(&inside);
 
     let nodes = source.nodes.iter().map(|peer| node(shared, source, name, peer)).collect();
     let job = JobNodes {

@@ -102,7 +102,7 @@ fn find_path(
     };
     let Some(name) = access_files(rights, || list.name_of(path))? else { return Ok(None) };
     let ledger = Ledger::read(&shared.data, &list.places.folder)?;
-    let asked = path.strip_prefix(".").ok().filter(|rest| *rest != "").unwrap_or(path);
+    let asked = path.strip_prefix(".").ok().filter(|rest| !rest.is_empty()).unwrap_or(path);
     access_files(rights, || list.locate(asked, &name, &ledger, reader))?.map(Some)
 }
 
