@@ -21,7 +21,8 @@ from .memory import room_for_copy
 _ALIGNMENT_BYTES = 64
 # Data other than tensors, such as a replay buffer of arrays, is held both pickled and rebuilt.
 _COPIES_OF_OTHER_DATA = 2
-# Linux has it since 4.14, but Python's module does not.
+# Linux has these since 4.14, but Python's module lacks the second, and in conda's builds both.
+_MADV_FREE = 8
 _MADV_WIPEONFORK = 18
 
 
@@ -80,7 +81,7 @@ class StateCopies:
     def release(self) -> None:
         """Lets the kernel take the memory back whenever it is short of it."""
         for buffer in self._buffers[: self._used]:
-            buffer.madvise(mmap.MADV_FREE)
+            buffer.madvise(_MADV_FREE)
         del self._buffers[self._used :]
         self._used, self._room, self._unwritten = 0, None, 0
 

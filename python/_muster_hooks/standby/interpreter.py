@@ -67,7 +67,7 @@ class Standby:
     def run(self, finish_startup: Callable[[], None]) -> None:
         """Returns when the program is to start, and exits if it never is."""
         write(OOM_SCORE_FILE, HIGHEST_OOM_SCORE)
-        captures = [move_away(os.memfd_create("output")) for _ in range(2)]
+        captures = [create_capture("stdout"), create_capture("stderr")]
         for number, capture in enumerate(captures, 1):
             os.dup2(capture, number)
 
@@ -237,14 +237,24 @@ def write(path: str, content: bytes) -> None:
         file.write(content)
 
 
+def create_capture(name: str) -> int:
+    """Opens a deleted file for what the imports write to a stream."""
+    # Builds of Python for an old glibc, such as those of conda, have no `os.memfd_create`.
+    path = os.path.join(FOLDER, f"{name}-{os.getpid()}")
+    capture = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
+    os.remove(path)
+    return move_away(capture)
+
+
 def replace_capture(capture: int, stream: int) -> None:
     """Passes on what the imports wrote, and redirects all copies of `capture` to `stream`."""
     with open(stream, "wb", closefd=False) as output:
         output.write(os.pread(capture, os.fstat(capture).st_size, 0))
 
-    captured = os.fstat(capture)
+    paths = process.open_descriptors()
+    captured = paths.pop(capture)
     os.close(capture)
-    for number, path in process.open_descriptors().items():
-        if path.startswith("/memfd:") and os.path.samestat(os.fstat(number), captured):
+    for number, path in paths.items():
+        if path == captured:
             os.dup2(stream, number, inheritable=os.get_inheritable(number))
     os.close(stream)
