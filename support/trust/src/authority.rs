@@ -18,6 +18,7 @@ use thiserror::Error;
 use crate::certificate::{CaCertificate, Error as CertificateError};
 use crate::dial::{AGENT_NAME, SERVER_NAME};
 use crate::files::{self, Error as FileError};
+use crate::identity::generate_key;
 use crate::subject::{LOG_INDEX_PREFIX, Subject};
 
 /// How long the authority is valid.
@@ -76,7 +77,7 @@ impl Authority {
     /// # Errors
     /// If the system provides no random numbers.
     pub fn create(cluster: &str, now: SystemTime) -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(crypto("cannot generate a key"))?;
+        let key = generate_key().map_err(crypto("cannot generate a key"))?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, format!("Muster cluster {cluster}"));

@@ -26,6 +26,11 @@ use crate::subject::{Error as SubjectError, Subject};
 /// machine is suspended, nor a step of its clock.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Generates a key of P-256, which is the only curve that the proof of a renewal accepts.
+pub(crate) fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 /// Why an identity cannot be used.
 #[derive(Debug, Error)]
 pub enum IdentityError {
@@ -60,7 +65,7 @@ impl KeyAndRequest {
     /// # Errors
     /// If the system provides no random numbers.
     pub fn new() -> Result<Self, CsrError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let mut params = CertificateParams::default();
         // The authority sets the subject.
         params.distinguished_name = DistinguishedName::new();

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
 use rustls::server::ServerConfig;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -15,6 +15,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::authority::{Authority, CLOCK_SKEW_ALLOWANCE, Error, crypto};
+use crate::identity::generate_key;
 use crate::tls;
 
 /// The certificate's lifetime, which is longer than any job runs.
@@ -42,7 +43,7 @@ impl Loopback {
     /// If the system provides no random numbers.
     pub fn new(now: SystemTime) -> Result<Self, Error> {
         let authority = Authority::create("loopback", now)?;
-        let key = KeyPair::generate().map_err(crypto("cannot generate a key"))?;
+        let key = generate_key().map_err(crypto("cannot generate a key"))?;
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST))];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

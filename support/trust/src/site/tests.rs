@@ -2,11 +2,12 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 
-use rcgen::{CertificateParams, KeyPair};
+use rcgen::CertificateParams;
 
 use super::pair::Cause;
 use super::*;
 use crate::files::write_private;
+use crate::identity::generate_key;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const ECDSA: &[SignatureScheme] = &[SignatureScheme::ECDSA_NISTP256_SHA256];
@@ -17,7 +18,7 @@ fn day(number: u32) -> SystemTime {
 
 /// Writes a pair that is valid from day 0 to `last_day`.
 fn write_pair(folder: &Path, name: &str, last_day: u32) -> SiteFiles {
-    let key = KeyPair::generate().unwrap();
+    let key = generate_key().unwrap();
     let mut params = CertificateParams::new([name.to_owned()]).unwrap();
     params.not_before = day(0).into();
     params.not_after = day(last_day).into();
