@@ -107,7 +107,8 @@ fn attributes(logging: &Logging, source: &str, request: &HeaderMap) -> HeaderMap
     let own = [("specversion", "1.0"), ("id", &*id), ("source", source), ("metadata", &*metadata)];
     let configured = logging.attributes.iter().map(|(name, value)| (&**name, &**value));
     let header = |name: &str, value: &str| {
-        Some((HeaderName::try_from(format!("ce-{name}")).ok()?, HeaderValue::from_str(value).ok()?))
+        let name = HeaderName::try_from(format!("ce-{name}")).ok()?;
+        Some((name, HeaderValue::from_bytes(value.as_bytes()).ok()?))
     };
     configured.chain(own).filter_map(|(name, value)| header(name, value)).collect()
 }

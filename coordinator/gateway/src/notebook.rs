@@ -272,7 +272,7 @@ fn is_credential(cookie: &[u8]) -> bool {
 fn redirect(location: &str) -> Response<Body> {
     let mut response = Response::default();
     *response.status_mut() = StatusCode::SEE_OTHER;
-    if let Ok(location) = HeaderValue::from_str(location) {
+    if let Ok(location) = HeaderValue::from_bytes(location.as_bytes()) {
         response.headers_mut().insert(header::LOCATION, location);
     }
     response
@@ -310,7 +310,8 @@ fn prepare(call: &mut Call, route: &NotebookRoute, rest: &str) -> Result<(), Ref
         _ => call.headers.remove(header::COOKIE),
     };
     for (name, value) in &route.headers {
-        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
+        if let Ok(name) = HeaderName::try_from(name)
+            && let Ok(value) = HeaderValue::from_bytes(value.as_bytes())
             // These would change where the request ends.
             && name != header::CONTENT_LENGTH
             && name != header::TRANSFER_ENCODING

@@ -306,7 +306,7 @@ async fn resolve(
     call: &mut Call,
 ) -> Result<Option<Destination>, Refusal> {
     if let Some(found) = address::in_path(call.target.as_str()) {
-        let prefix = HeaderValue::from_str(found.prefix).ok();
+        let prefix = HeaderValue::from_bytes(found.prefix.as_bytes()).ok();
         let destination = Destination { prefix, ..found.address.into() };
         call.target = PathAndQuery::try_from(found.rest)
             .map_err(|error| Refusal::Malformed(format!("the path is invalid: {error}")))?;

@@ -110,7 +110,7 @@ pub(super) async fn open(
     let warning = listing.submitted_warning();
     let mut response = respond(listing, Path::new(name))?;
     // The warning quotes its path, so it has no control characters that a header would refuse.
-    if let Some(Ok(warning)) = warning.map(HeaderValue::try_from) {
+    if let Some(Ok(warning)) = warning.map(|text| HeaderValue::from_bytes(text.as_bytes())) {
         response.headers_mut().insert(WARNING_HEADER, warning);
     }
     Ok(response)

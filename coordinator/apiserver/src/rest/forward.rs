@@ -132,7 +132,7 @@ pub async fn serve_forwarded<F: Future<Output = Result<HttpResponse, ApiStatus>>
     let mut headers = HeaderMap::new();
     for (name, value) in request.headers {
         let name = HeaderName::try_from(name).map_err(|_| invalid(()))?;
-        headers.insert(name, HeaderValue::try_from(value).map_err(|_| invalid(()))?);
+        headers.insert(name, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid(()))?);
     }
 
     let received = ReceivedRequest {

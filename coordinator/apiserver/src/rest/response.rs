@@ -63,7 +63,7 @@ pub fn error(status: &ApiStatus) -> HttpResponse {
 pub(super) fn warn(response: &mut HttpResponse, warnings: &[String]) {
     for warning in warnings {
         let escaped = warning.replace('\\', "\\\\").replace('"', "\\\"").replace(['\n', '\r'], " ");
-        if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{escaped}\"")) {
+        if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{escaped}\"").as_bytes()) {
             response.headers_mut().append(header::WARNING, value);
         }
     }
@@ -89,5 +89,17 @@ pub fn driver_status(error: &DriverError) -> ApiStatus {
         DriverError::NotLeader { .. } | DriverError::Stopping => {
             ApiStatus::unavailable(error.to_string(), 1)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_may_have_any_letters() {
+        let mut response = HttpResponse::default();
+        warn(&mut response, &["modèle".to_owned()]);
+        assert_eq!(response.headers()[header::WARNING].as_bytes(), "299 - \"modèle\"".as_bytes());
     }
 }

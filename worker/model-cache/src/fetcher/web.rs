@@ -67,7 +67,8 @@ impl Web {
         let mut headers = HeaderMap::new();
         for (name, value) in pairs.ok_or_else(invalid)? {
             let name = HeaderName::try_from(name.trim()).map_err(|_| invalid())?;
-            headers.insert(name, HeaderValue::try_from(value.trim()).map_err(|_| invalid())?);
+            let value = HeaderValue::from_bytes(value.trim().as_bytes());
+            headers.insert(name, value.map_err(|_| invalid())?);
         }
         Self::new(headers)
     }
