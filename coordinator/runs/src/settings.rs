@@ -2,6 +2,7 @@
 //! their JSON, YAML and TOML files.
 
 mod given;
+mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -309,7 +310,7 @@ fn parse(format: Format, path: &Path, text: &str) -> Option<Values> {
     let text = file_without_secrets(path, text, |_| "REDACTED".to_owned())?;
     let document = match format {
         Format::Json => serde_json::from_str(&text).ok()?,
-        Format::Yaml => serde_saphyr::from_str_with_options(&text, yaml_options()).ok()?,
+        Format::Yaml => yaml::parse(&text)?,
         Format::Toml if text.matches('.').count() > MAX_TOML_DOTS => return None,
         Format::Toml => {
             let table = text.parse::<toml_edit::DocumentMut>().ok()?.into_table();
@@ -321,19 +322,6 @@ fn parse(format: Format, path: &Path, text: &str) -> Option<Values> {
         flatten(String::new(), document, &mut values);
     }
     Some(values)
-}
-
-/// Values stay as they were written where parsers disagree, as in `target: y`.
-fn yaml_options() -> serde_saphyr::Options {
-    serde_saphyr::options! {
-        budget: serde_saphyr::budget! {
-            max_nodes: MAX_YAML_NODES,
-            max_total_scalar_bytes: 4 * MAX_FILE_BYTES as usize,
-        },
-        strict_booleans: true,
-        leading_zero_numbers_as_strings: true,
-        non_finite_float_policy: serde_saphyr::NonFiniteFloatPolicy::AsString,
-    }
 }
 
 /// Returns `None` if the value has more than `depth` levels.
@@ -442,6 +430,11 @@ mod tests {
         let expected = json!({"target": "y", "clip": ".inf", "fold": "007", "amp": true});
         assert_eq!(values("a.yaml", "target: y\nclip: .inf\nfold: 007\namp: true"), expected);
         assert_eq!(values("a.toml", "clip = inf"), json!({"clip": "inf"}));
+
+        let seed = (1_u128 << 100).to_string();
+        let text = format!("seed: {seed}\nresume:\nweights: {{1: 0.5}}\nsize: !!python/tuple [2]");
+        let expected = json!({"seed": seed, "resume": null, "weights.1": 0.5, "size": [2]});
+        assert_eq!(values("a.yaml", &text), expected);
     }
 
     #[test]

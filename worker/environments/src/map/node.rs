@@ -148,6 +148,14 @@ impl<'de> Visitor<'de> for RawVisitor {
         Ok(Raw::Typed(value.to_string()))
     }
 
+    fn visit_i128<E>(self, value: i128) -> Result<Raw, E> {
+        Ok(Raw::Typed(value.to_string()))
+    }
+
+    fn visit_u128<E>(self, value: u128) -> Result<Raw, E> {
+        Ok(Raw::Typed(value.to_string()))
+    }
+
     fn visit_f64<E>(self, value: f64) -> Result<Raw, E> {
         Ok(Raw::Typed(value.to_string()))
     }
