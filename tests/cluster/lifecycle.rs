@@ -16,6 +16,18 @@ fn wait_for_no_processes(instance: &Instance) {
     until("nothing is left", || replica_processes(instance.data()).is_empty().then_some(()));
 }
 
+/// An allocator can turn them off for its process and all descendants.
+#[test]
+fn a_job_keeps_transparent_huge_pages() {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let setting = status.lines().find(|line| line.starts_with("THP_enabled")).unwrap();
+
+    let instance = Instance::up();
+    let job = Job::shell("pages", 0, "grep THP_enabled /proc/self/status");
+    let outcome = instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]).ok();
+    assert!(outcome.stdout.contains(setting), "{outcome:?}");
+}
+
 #[test]
 fn ranks_get_the_environment_of_the_training_operator() {
     let instance = Instance::up();
