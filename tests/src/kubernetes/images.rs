@@ -175,5 +175,7 @@ pub(super) fn copy_program(program: &Path, root: &Path) -> std::io::Result<()> {
     for library in libraries.split_whitespace().filter(|word| word.starts_with('/')) {
         copy(Path::new(library), root.join(library.trim_start_matches('/')))?;
     }
+    // The dynamic linker needs its cache to find a library outside its default folders.
+    copy(Path::new("/etc/ld.so.cache"), root.join("etc/ld.so.cache"))?;
     Ok(())
 }

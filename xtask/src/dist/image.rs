@@ -12,6 +12,7 @@ use super::{VERSION, go_architecture, recreate_dir, run};
 /// The paths of the CA bundle on common distributions.
 const CA_BUNDLE_PATHS: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
+const LINKER_CACHE: &str = "/etc/ld.so.cache";
 const PASSWD_FILE: &str =
     "root:x:0:0:root:/root:/usr/bin/muster\nnobody:x:65534:65534::/:/usr/bin/muster\n";
 
@@ -80,6 +81,8 @@ fn populate_root(root: &Path, programs: &[PathBuf]) -> Result<(), String> {
             copy(&library, &library)?;
         }
     }
+    // The dynamic linker needs its cache to find a library outside its default folders.
+    copy(Path::new(LINKER_CACHE), Path::new(LINKER_CACHE))?;
     match CA_BUNDLE_PATHS.iter().map(Path::new).find(|path| path.exists()) {
         Some(certificates) => copy(certificates, Path::new(CA_BUNDLE_PATHS[0]))?,
         None => return Err("this machine has no ca-certificates; install that package".into()),
