@@ -167,7 +167,7 @@ impl Scan {
             .collect();
         credentials.sort();
 
-        let is_new = |file: &File| cache.content(&file.path, &file.metadata).is_none();
+        let is_new = |file: &File| !cache.has(&file.path, &file.metadata);
         if files.iter().any(|(file, _)| is_new(file)) {
             let mut new_cache = DigestCache::default();
             for (File { path, metadata, .. }, content) in &files {
@@ -182,7 +182,7 @@ impl Scan {
         let mut locations = HashMap::new();
         let count = files.len();
         for (file, content) in files {
-            // It may have been edited between the walk and the hashing.
+            // A file that was edited after the walk must rank among the recently changed ones.
             let current = is_new(&file).then(|| fs::metadata(&file.source).ok()).flatten();
             let File { path, source, metadata } = file;
             let current = current.as_ref().unwrap_or(&metadata);

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use muster_disk::is_daemon_data;
+use muster_disk::is_data_directory;
 
 const MAX_DEPTH: usize = 8;
 const MAX_FOLDERS: usize = 500;
@@ -113,7 +113,7 @@ fn is_skipped(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.starts_with('.')
         || SKIPPED_NAMES.contains(&&*name)
-        || DAEMON_FOLDERS.contains(&&*name) && is_daemon_data(path, false)
+        || DAEMON_FOLDERS.contains(&&*name) && path.parent().is_some_and(is_data_directory)
         || SYSTEM_FOLDERS.iter().any(|system| path == Path::new(system))
 }
 
