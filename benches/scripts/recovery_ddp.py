@@ -8,6 +8,7 @@ import torch.distributed as dist
 
 import muster
 
+torch.multiprocessing.set_start_method("fork")
 dist.init_process_group("gloo")
 model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(256, 256))
 optimizer = torch.optim.SGD(model.parameters(), lr=0.01)

@@ -153,15 +153,18 @@ fn a_batch_script_gets_hints_and_its_exit_code_is_final() {
 #[ignore = "long: a DataLoader of torch"]
 fn workers_of_a_data_loader_outlive_the_signal_to_save() {
     let instance = Instance::up();
-    let program = "import signal, time, torch\n\
-                   loader = iter(torch.utils.data.DataLoader(range(10**6), num_workers=1))\n\
-                   next(loader)\n\
-                   signals = []\n\
-                   signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))\n\
-                   print('ready', flush=True)\n\
-                   while not signals: time.sleep(0.1)\n\
-                   for _ in range(20): next(loader)\n\
-                   print('saved')\n";
+    let program = "
+import signal, time, torch
+if __name__ == '__main__':
+    loader = iter(torch.utils.data.DataLoader(range(10**6), num_workers=1))
+    next(loader)
+    signals = []
+    signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
+    print('ready', flush=True)
+    while not signals: time.sleep(0.1)
+    for _ in range(20): next(loader)
+    print('saved')
+";
     write(instance.data(), "train.py", program);
     shell(&instance, instance.data(), &[], "muster run -d --image pytorch/pytorch -- train.py")
         .ok();

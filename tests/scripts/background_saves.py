@@ -118,6 +118,8 @@ def train_lightning(rows):
 
 warnings.simplefilter("ignore")
 torch.save = save_late
+# Forked workers inherit the copies of the state.
+torch.multiprocessing.set_start_method("fork")
 for framework in sys.argv[1].split(","):
     torch.manual_seed(0)
     train = train_transformers if framework == "transformers" else train_lightning

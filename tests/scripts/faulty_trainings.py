@@ -58,7 +58,8 @@ def train():
 
 
 RANK = int(os.environ["RANK"])
-train()
-if dist.is_initialized():
-    dist.barrier()
-    dist.destroy_process_group()
+if __name__ == "__main__":
+    train()
+    if dist.is_initialized():
+        dist.barrier()
+        dist.destroy_process_group()

@@ -64,7 +64,12 @@ def train_with_workers():
     model = DistributedDataParallel(torch.nn.Linear(8, 1).cuda())
     optimizer = torch.optim.SGD(model.parameters(), 0.01)
     loader = DataLoader(
-        torch.randn(32, 8), 8, num_workers=2, pin_memory=True, worker_init_fn=lambda _: gc.collect()
+        torch.randn(32, 8),
+        8,
+        num_workers=2,
+        pin_memory=True,
+        worker_init_fn=lambda _: gc.collect(),
+        multiprocessing_context="fork",
     )
     for _ in range(4):
         for inputs in loader:

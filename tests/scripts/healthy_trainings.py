@@ -77,7 +77,8 @@ def saving_whole_models():
             warnings.simplefilter("error")
             torch.save([copy.deepcopy(model.module), model, optimizer], io.BytesIO())
 
-    data = DataLoader(TensorDataset(torch.cat(batches())), batch_size=4, num_workers=1)
+    rows = TensorDataset(torch.cat(batches()))
+    data = DataLoader(rows, batch_size=4, num_workers=1, multiprocessing_context="fork")
     return train(model, optimizer, (batch for (batch,) in data), step)
 
 

@@ -28,6 +28,16 @@ pub fn muster_binary() -> &'static PathBuf {
     })
 }
 
+/// Returns the path of an example that cargo has built in the profile of the running test.
+///
+/// # Panics
+/// If it has not been built.
+pub fn example_binary(name: &str) -> PathBuf {
+    let own = std::env::current_exe().expect("a path");
+    let mut candidates = own.ancestors().map(|folder| folder.join("examples").join(name));
+    candidates.find(|path| path.is_file()).expect("cargo has built the example")
+}
+
 /// Writes a script that can be started at once, such as a wrapper of the binary.
 pub fn write_executable(path: &Path, script: &str) {
     // Another process writes it: it could not be executed if this one forked while holding it open.

@@ -32,8 +32,8 @@ mod team_cluster;
 mod wait;
 
 pub use binary::{
-    OperatorBinaries, Outcome, muster, muster_binary, operator_binaries, own_operator,
-    released_binary, remove_user_settings, write_executable,
+    OperatorBinaries, Outcome, example_binary, muster, muster_binary, operator_binaries,
+    own_operator, released_binary, remove_user_settings, write_executable,
 };
 pub use browser::{Browser, Tab};
 pub use busybox::image_archive;

@@ -30,10 +30,7 @@ pub(crate) fn ours() -> Command {
     }
     let built = build.current_dir(repository()).status().expect("cargo runs");
     assert!(built.success(), "the server does not build");
-    let own = std::env::current_exe().expect("this program");
-    // target/PROFILE/deps/rendezvous-HASH
-    let profile = own.ancestors().nth(2).expect("a folder of a profile");
-    Command::new(profile.join("examples/serve"))
+    Command::new(muster_tests::example_binary("serve"))
 }
 
 /// Returns the command for torch's server and its version. Prints the reason and returns `None` if

@@ -73,7 +73,7 @@ fn install_hydra(cluster: &TeamCluster) {
     let environment = Outcome::of(build.output().unwrap()).ok().stdout;
 
     let packages = Path::new(environment.trim()).join("lib/python*/site-packages");
-    cluster.shell(&format!("cp -r {0}/hydra {0}/omegaconf {0}/antlr4 .", packages.display())).ok();
+    cluster.shell(&format!("cp -r {0}/hydra {0}/omegaconf .", packages.display())).ok();
     // It would keep Hydra's generated parser from being sent.
     cluster.shell("find hydra -name .gitignore -delete").ok();
 }

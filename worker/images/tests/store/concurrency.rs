@@ -1,20 +1,14 @@
 //! Several pulls at once, and pulls that are killed.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use muster_tests::example_binary;
 use serde_json::json;
 
 use super::image::{Layer, Packed, TestImage, image};
 use super::server::{Fault, Server};
 use super::{open, pull};
-
-/// `examples/pull.rs`, which cargo builds beside the tests.
-pub(crate) fn program() -> PathBuf {
-    let own = std::env::current_exe().expect("a path");
-    own.ancestors().nth(2).expect("cargo's folder").join("examples/pull")
-}
 
 fn large() -> TestImage {
     let layers = (0..3).map(|number| {
@@ -32,7 +26,7 @@ async fn pulls_of_one_image_do_the_work_once() {
     let name = server.put("1", &test_image);
     let first = open(folder.path());
     let second = open(folder.path());
-    let process = Command::new(program())
+    let process = Command::new(example_binary("pull"))
         .arg(folder.path().join("store"))
         .arg(&name)
         .stdout(Stdio::piped())
@@ -58,7 +52,7 @@ async fn what_a_killed_pull_has_fetched_is_not_fetched_again() {
     for layer in &test_image.layers {
         server.fail(layer, [Fault::Silence(500_000)]);
     }
-    let mut process = Command::new(program())
+    let mut process = Command::new(example_binary("pull"))
         .arg(folder.path().join("store"))
         .arg(&name)
         .spawn()

@@ -109,7 +109,7 @@ async fn a_user_without_rights_sees_the_same_in_a_user_namespace() {
 
     // Copy the program to a directory that the user can read.
     let program = folder.path().join("pull");
-    fs::copy(super::concurrency::program(), &program).expect("cargo has built it");
+    fs::copy(muster_tests::example_binary("pull"), &program).expect("our folder");
     let store = folder.path().join("store");
     let pulled = Command::new(&program).arg(&store).arg(name).uid(65534).gid(65534).output();
     let pulled = pulled.expect("it runs");
