@@ -154,8 +154,9 @@ fn a_batch_script_gets_hints_and_its_exit_code_is_final() {
 fn workers_of_a_data_loader_outlive_the_signal_to_save() {
     let instance = Instance::up();
     let program = "
-import signal, time, torch
+import signal, sys, time, torch
 if __name__ == '__main__':
+    torch.multiprocessing.set_start_method(sys.argv[1])
     loader = iter(torch.utils.data.DataLoader(range(10**6), num_workers=1))
     next(loader)
     signals = []
@@ -166,9 +167,12 @@ if __name__ == '__main__':
     print('saved')
 ";
     write(instance.data(), "train.py", program);
-    shell(&instance, instance.data(), &[], "muster run -d --image pytorch/pytorch -- train.py")
-        .ok();
-    instance.wait_for_logs("train", "ready", 1);
-    instance.muster(&["suspend", "train"]).ok();
-    instance.wait_for_logs("train", "saved", 1);
+    for method in ["fork", "forkserver", "spawn"] {
+        let run =
+            format!("muster run -d --name {method} --image pytorch/pytorch -- train.py {method}");
+        shell(&instance, instance.data(), &[], &run).ok();
+        instance.wait_for_logs(method, "ready", 1);
+        instance.muster(&["suspend", method]).ok();
+        instance.wait_for_logs(method, "saved", 1);
+    }
 }

@@ -158,7 +158,18 @@ pub fn is_data_loader_worker(process: &Process) -> bool {
     name.is_ok_and(|name| name == b"pt_data_worker\n")
 }
 
-/// Sends a signal to a process group, except to [workers of data loaders](is_data_loader_worker).
+/// Whether a process is the fork server of Python's `multiprocessing`. Since Python 3.14, it is the
+/// parent of a data loader's workers by default.
+pub(crate) fn is_multiprocessing_server(process: &Process) -> bool {
+    let command_of = |pid: i32| fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let command = command_of(process.pid.as_raw_pid());
+    // Its forks keep its command line.
+    String::from_utf8_lossy(&command).contains("from multiprocessing.forkserver import main")
+        && command != command_of(process.parent)
+}
+
+/// Sends a signal to a process group, except to [workers of data loaders](is_data_loader_worker)
+/// and their [fork server](is_multiprocessing_server).
 pub fn signal_program(group: Pid, signal: Signal) {
     let leader = group.as_raw_pid();
     let mut members = descendants(leader);
@@ -167,7 +178,8 @@ pub fn signal_program(group: Pid, signal: Signal) {
         let _ = kill_process_group(group, signal);
         return;
     }
-    let others = members.iter().filter(|process| !is_data_loader_worker(process));
+    let is_spared = |it: &Process| is_data_loader_worker(it) || is_multiprocessing_server(it);
+    let others = members.iter().filter(|process| !is_spared(process));
     for pid in others.map(|process| process.pid).chain([group]) {
         let _ = kill_process(pid, signal);
     }

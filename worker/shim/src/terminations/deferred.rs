@@ -2,11 +2,14 @@
 //!
 //! A launcher would kill them after a time of its own: torchrun after 30 s, and mpirun after 1 s.
 //! The death of `torch.multiprocessing.spawn` interrupts them, and uv would repeat the signal.
+//!
+//! The fork server of `multiprocessing` waits for its parent, which may need batches from the
+//! server's workers until it has saved.
 
 use rustix::process::{Signal, kill_process};
 
 use crate::machine::inspection::{handles, ignores, is_uv};
-use crate::machine::processes::Process;
+use crate::machine::processes::{Process, is_multiprocessing_server};
 use crate::ranks::Ranks;
 use crate::recipients::is_dedicated_launcher;
 
@@ -51,6 +54,10 @@ impl Deferred {
         } else if is_uv(&process) {
             awaits_ranks = false;
             children().filter(|child| child.group == process.group).collect()
+        } else if is_multiprocessing_server(&process) && !ranks.is_rank(&process) {
+            awaits_ranks = false;
+            let parent = all.iter().filter(|other| other.pid.as_raw_pid() == process.parent);
+            parent.filter(|it| gets_signal(it) && handles(it, signal)).copied().collect()
         } else if is_handled && !ranks.is_rank(&process) {
             below.flat_map(|other| other.awaited.iter().copied()).collect()
         } else {
