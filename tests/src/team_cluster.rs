@@ -113,10 +113,15 @@ impl TeamCluster {
 
     /// Like [`TeamCluster::up_with`], with the environment of `--image python` and these packages.
     pub fn up_with_packages(packages: &str, agent_flags: &[&str]) -> Option<Self> {
+        Self::up_with_image("python", packages, agent_flags)
+    }
+
+    /// Like [`TeamCluster::up_with_packages`], for another image.
+    pub fn up_with_image(image: &str, packages: &str, agent_flags: &[&str]) -> Option<Self> {
         if !is_root() {
             return None;
         }
-        environment_with(packages);
+        build_environment(&[image, "--packages", packages]);
         Self::up_with(&[], agent_flags)
     }
 

@@ -12,8 +12,13 @@ const RAY: &str = "ray[data,default,train,tune]";
 const OLDEST_RAY: &str = "ray[default]==2.52.0";
 const RAY_WITHOUT_TOKENS: &str = "ray==2.51.1";
 
+/// The old releases have no build for Python 3.14.
+fn image_for(packages: &str) -> &'static str {
+    if [OLDEST_RAY, RAY_WITHOUT_TOKENS].contains(&packages) { "python:3.11" } else { "python" }
+}
+
 fn cluster_with(packages: &str) -> Option<TeamCluster> {
-    let cluster = TeamCluster::up_with_packages(packages, &["--capacity=cpu=4"])?;
+    let cluster = TeamCluster::up_with_image(image_for(packages), packages, &["--capacity=cpu=4"])?;
     cluster.write("actors.py", include_str!("ray/actors.py"));
     Some(cluster)
 }
@@ -26,7 +31,7 @@ fn on_two_nodes(packages: &str, rest: &str) -> String {
 fn manifest(name: &str, packages: &str, entrypoint: &str) -> Value {
     let template = json!({
         "metadata": {"annotations": {"muster.dev/packages": packages}},
-        "spec": {"containers": [{"name": "ray", "image": "python"}]},
+        "spec": {"containers": [{"name": "ray", "image": image_for(packages)}]},
     });
     json!({
         "apiVersion": "ray.io/v1",
