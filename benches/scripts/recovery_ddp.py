@@ -8,6 +8,7 @@ import torch.distributed as dist
 
 import muster
 
+# A worker from the fork server, which is the default of Python 3.14, would run this file again.
 torch.multiprocessing.set_start_method("fork")
 dist.init_process_group("gloo")
 model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(256, 256))

@@ -78,6 +78,7 @@ def saving_whole_models():
             torch.save([copy.deepcopy(model.module), model, optimizer], io.BytesIO())
 
     rows = TensorDataset(torch.cat(batches()))
+    # A worker from the fork server, which is the default of Python 3.14, would run this file again.
     data = DataLoader(rows, batch_size=4, num_workers=1, multiprocessing_context="fork")
     return train(model, optimizer, (batch for (batch,) in data), step)
 

@@ -122,7 +122,7 @@ impl Handler {
             tokio::time::timeout(LEADER_TIMEOUT, self.apis.context.driver.leader_known()).await;
         let leader = known.ok().and_then(|role| role.ok()?.leader).ok_or_else(unavailable)?;
         let mut connection = self.connection(leader).ok_or_else(unavailable)?;
-        let user = HeaderValue::from_bytes(self.user.as_bytes()).map_err(|_| unavailable())?;
+        let user = HeaderValue::from_str(&self.user).map_err(|_| unavailable())?;
         request.headers_mut().remove(header::AUTHORIZATION);
         request.headers_mut().insert(NOTEBOOK_USER_HEADER, user);
         let request = request.map(tonic::body::Body::new);

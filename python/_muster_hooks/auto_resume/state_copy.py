@@ -21,7 +21,7 @@ from .memory import room_for_copy
 _ALIGNMENT_BYTES = 64
 # Data other than tensors, such as a replay buffer of arrays, is held both pickled and rebuilt.
 _COPIES_OF_OTHER_DATA = 2
-# Linux has these since 4.14, but Python's module lacks the second, and in conda's builds both.
+# Python's `mmap` lacks MADV_WIPEONFORK (Linux 4.14), and conda's builds also lack MADV_FREE.
 _MADV_FREE = 8
 _MADV_WIPEONFORK = 18
 
