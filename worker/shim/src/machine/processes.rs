@@ -161,11 +161,11 @@ pub fn is_data_loader_worker(process: &Process) -> bool {
 /// Whether a process is the fork server of Python's `multiprocessing`. Since Python 3.14, it is the
 /// parent of a data loader's workers by default.
 pub(crate) fn is_multiprocessing_server(process: &Process) -> bool {
-    let command_of = |pid: i32| fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let command = command_of(process.pid.as_raw_pid());
+    let command_of = |pid: i32| fs::read(format!("/proc/{pid}/cmdline"));
+    let Ok(command) = command_of(process.pid.as_raw_pid()) else { return false };
     // Its forks keep its command line.
     String::from_utf8_lossy(&command).contains("from multiprocessing.forkserver import main")
-        && command != command_of(process.parent)
+        && command_of(process.parent).is_ok_and(|of_parent| of_parent != command)
 }
 
 /// Sends a signal to a process group, except to [workers of data loaders](is_data_loader_worker)
