@@ -57,7 +57,8 @@ impl Deferred {
         } else if is_multiprocessing_server(&process) && !ranks.is_rank(&process) {
             awaits_ranks = false;
             let parent = all.iter().filter(|other| other.pid.as_raw_pid() == process.parent);
-            parent.filter(|it| gets_signal(it) && handles(it, signal)).copied().collect()
+            // An orphan's parent is in another group, and waits for the orphan.
+            parent.filter(|it| it.group == process.group && gets_signal(it)).copied().collect()
         } else if is_handled && !ranks.is_rank(&process) {
             below.flat_map(|other| other.awaited.iter().copied()).collect()
         } else {
