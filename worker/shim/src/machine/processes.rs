@@ -169,7 +169,7 @@ pub(crate) fn is_multiprocessing_server(process: &Process) -> bool {
 }
 
 /// Sends a signal to a process group, except to [workers of data loaders](is_data_loader_worker)
-/// and their [fork server](is_multiprocessing_server).
+/// and their fork server.
 pub fn signal_program(group: Pid, signal: Signal) {
     let leader = group.as_raw_pid();
     let mut members = descendants(leader);
