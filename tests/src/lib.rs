@@ -25,6 +25,7 @@ mod pipeline;
 mod podman;
 mod port;
 mod process;
+mod python;
 mod random;
 mod skip;
 mod slurm;

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::binary::{Outcome, muster_binary};
 use crate::manifest::script_path;
+use crate::python;
 use crate::skip::has_programs;
 use crate::wait::until;
 
@@ -77,9 +78,8 @@ impl SlurmSite {
     /// # Panics
     /// Panics if the environment has no interpreter, or Slurm does not start.
     pub fn with_environment(environment: &Path, folders: &[&Path]) -> Option<Self> {
-        let python = environment.join("bin/python").canonicalize().expect("an interpreter");
-        let installation = python.ancestors().nth(2).expect("it is in a folder named bin");
-        let shared = [&[environment, installation], folders].concat();
+        let installation = python::installation_of(&environment.join("bin/python"));
+        let shared = [&[environment, &installation], folders].concat();
         let options = shared.iter().flat_map(|it| ["--share", it.to_str().expect("a UTF-8 path")]);
         Self::start(&options.collect::<Vec<_>>())
     }

@@ -1,14 +1,13 @@
 //! The node's container runtime.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
 use serde_json::{Value, json};
 
 use super::Kubernetes;
 use super::components::{BRIDGE, POD_RANGE};
-use crate::binary::Outcome;
 use crate::cache::{cache, environments};
+use crate::python;
 
 /// Where Debian installs the CNI plugins.
 pub(super) const CNI_PLUGINS: &str = "/usr/lib/cni";
@@ -90,7 +89,11 @@ fn container_defaults() -> Value {
     ];
     std::fs::create_dir_all(environments()).expect("the home directory is writable");
     let shared = [environments(), cache().canonicalize().expect("Kubernetes is installed there")];
-    mounts.extend(python_home().iter().chain(&shared).map(|path| bind(path, path)));
+    mounts.extend(shared.iter().map(|path| bind(path, path)));
+    let python = python::default_installation();
+    if python != Path::new("/usr") {
+        mounts.push(bind(python, python));
+    }
     let namespaces = ["ipc", "mount", "network", "pid", "uts"].map(|kind| json!({"type": kind}));
     json!({
         "ociVersion": "1.0.2",
@@ -103,11 +106,4 @@ fn container_defaults() -> Value {
         "mounts": mounts,
         "linux": {"namespaces": namespaces, "resources": {"devices": [{"allow": false, "access": "rwm"}]}},
     })
-}
-
-/// Returns the installation of Python that the environments link to, unless it is the system's.
-fn python_home() -> Option<PathBuf> {
-    let asked = Command::new("python3").args(["-c", "import sys; print(sys.base_prefix)"]).output();
-    let home = PathBuf::from(Outcome::of(asked.ok()?).stdout.trim());
-    (home.is_dir() && home != Path::new("/usr")).then_some(home)
 }

@@ -5,12 +5,12 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::OnceLock;
 
 use crate::binary::{Outcome, muster_binary};
 use crate::cache::environments;
 use crate::net::Net;
 use crate::process::children_of;
+use crate::python;
 
 const BOOT_SCRIPT: &str = include_str!("boot.sh");
 const SYSTEM_PATH: &str = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin";
@@ -53,7 +53,7 @@ impl System {
         let mut unshare = Command::new("unshare");
         unshare.args(["--mount", "--pid", "--uts", "--ipc", "--fork", "--kill-child"]);
         unshare.args(["sh", "-c", BOOT_SCRIPT, "boot"]).arg(root).arg(hostname);
-        unshare.arg(environments_path()).arg(python_prefix()).arg(muster_binary());
+        unshare.arg(environments_path()).arg(python::default_installation()).arg(muster_binary());
 
         let mut command = net.on(machine, &unshare);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -118,19 +118,9 @@ pub(super) fn environments_path() -> PathBuf {
     environments().canonicalize().expect("the directory was created")
 }
 
-/// Returns the installation directory of the Python with which the host builds environments.
-fn python_prefix() -> &'static Path {
-    static PREFIX: OnceLock<PathBuf> = OnceLock::new();
-    PREFIX.get_or_init(|| {
-        let mut python = Command::new("python3");
-        python.args(["-c", "import sys; print(sys.base_prefix)"]);
-        Outcome::of(python.output().expect("python3 is installed")).ok().stdout.trim().into()
-    })
-}
-
 fn search_path() -> OsString {
     let programs = muster_binary().parent().expect("an absolute path");
-    let mut directories = vec![programs.to_owned(), python_prefix().join("bin")];
+    let mut directories = vec![programs.to_owned(), python::default_installation().join("bin")];
     directories.extend(std::env::split_paths(SYSTEM_PATH));
     std::env::join_paths(directories).expect("the paths have no colon")
 }
