@@ -54,9 +54,6 @@ pub enum Error {
     /// The server rejected the request or cannot be reached.
     #[error("{}", root_cause(.0))]
     Storage(#[from] object_store::Error),
-    /// The bucket does not exist, or may not be listed.
-    #[error("{}", root_cause(.0))]
-    ListingRefused(#[source] object_store::Error),
     /// A file's name is not a valid object key.
     #[error(transparent)]
     Name(#[from] object_store::path::Error),
@@ -74,7 +71,6 @@ impl Error {
             Self::Uri
                 | Self::NoEndpoint
                 | Self::Authorities
-                | Self::ListingRefused(_)
                 | Self::Storage(NotFound { .. } | PermissionDenied { .. } | Unauthenticated { .. })
         )
     }

@@ -107,7 +107,6 @@ pub(crate) fn client(
         actual_region: Default::default(),
         skipped_keys: Default::default(),
         accepts_gzip: Default::default(),
-        is_listing_refused: Default::default(),
     });
 
     let store = builder.with_http_connector(Connector(Arc::clone(&bucket))).build()?;

@@ -135,7 +135,6 @@ async fn an_upload_may_take_longer_than_a_server_may_be_silent() {
         actual_region: OnceLock::new(),
         skipped_keys: Mutex::default(),
         accepts_gzip: Default::default(),
-        is_listing_refused: Default::default(),
     };
     let options = ClientOptions::new().with_allow_http(true).with_read_timeout(READ_TIMEOUT);
     let client = Connector(Arc::new(bucket)).connect(&options).unwrap();

@@ -41,8 +41,6 @@ pub(crate) struct Bucket {
     pub(crate) skipped_keys: Mutex<Vec<String>>,
     /// See [`crate::Location::accept_gzip`].
     pub(crate) accepts_gzip: AtomicBool,
-    /// Whether the latest listing was denied, or named no bucket. The library hides its status.
-    pub(crate) is_listing_refused: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -86,10 +84,6 @@ impl HttpService for Transport {
         // The other clients follow redirects by themselves.
         if let Some(guard) = &self.bucket.guard {
             response = guard.follow_redirects(request, response).await?;
-        }
-        if is_listing {
-            let is_refused = matches!(response.status().as_u16(), 401 | 403 | 404);
-            self.bucket.is_listing_refused.store(is_refused, Ordering::Relaxed);
         }
         if has_token && matches!(response.status().as_u16(), 400 | 403) {
             return explain_expiry(response).await;

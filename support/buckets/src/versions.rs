@@ -58,10 +58,7 @@ impl Location {
     /// Also returns how many keys were listed, including those of folders.
     async fn list_objects(&self, limit: usize) -> Result<(Vec<Object>, usize), Error> {
         let listed = self.store.list(Some(&self.key)).take(limit);
-        let listed: Result<Vec<ObjectMeta>, _> = listed.try_collect().await.map_err(|error| {
-            let is_refused = self.bucket.is_listing_refused.load(Ordering::Relaxed);
-            if is_refused { Error::ListingRefused(error) } else { Error::Storage(error) }
-        });
+        let listed: Result<Vec<ObjectMeta>, _> = listed.try_collect().await;
         let below = listed.iter().flatten().filter(|found| found.location != self.key);
         let files = below.filter(|found| !is_folder(found));
         let mut objects: Vec<Object> = files.map(|found| self.describe(found)).collect();
@@ -76,7 +73,7 @@ impl Location {
                 Ok(found) => return Ok((vec![self.describe(&found)], 1)),
                 Err(object_store::Error::NotFound { .. }) => {}
                 // The refusal of a listing has a text, that of a HEAD has none.
-                Err(error) => return Err(listed.err().unwrap_or(Error::Storage(error))),
+                Err(error) => return Err(listed.err().unwrap_or(error).into()),
             }
         }
         Ok((objects, listed?.len()))
