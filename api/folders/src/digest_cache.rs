@@ -61,10 +61,6 @@ impl DigestCache {
         let _ = write();
     }
 
-    pub(crate) fn has(&self, path: &Path, metadata: &fs::Metadata) -> bool {
-        self.0.get(path).is_some_and(|cached| cached.matches(metadata))
-    }
-
     pub(crate) fn content(&self, path: &Path, metadata: &fs::Metadata) -> Option<Content> {
         let cached = self.0.get(path).filter(|cached| cached.matches(metadata))?;
         Content::new(cached.parts.clone(), metadata.len())

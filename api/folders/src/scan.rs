@@ -159,18 +159,17 @@ impl Scan {
         // If the folder itself was moved or deleted, its files must not count as left out.
         fs::metadata(root).map_err(Error::io(root))?;
 
-        let bytes = files.iter().map(|(file, _)| file.metadata.size()).sum();
-        let paths = files.iter().map(|(file, _)| &file.path);
+        let bytes = files.iter().map(|hashed| hashed.file.metadata.size()).sum();
+        let paths = files.iter().map(|hashed| &hashed.file.path);
         let mut credentials: Vec<String> = paths
             .filter(|path| may_hold_credentials(path))
             .map(|path| path.display().to_string())
             .collect();
         credentials.sort();
 
-        let is_new = |file: &File| !cache.has(&file.path, &file.metadata);
-        if files.iter().any(|(file, _)| is_new(file)) {
+        if files.iter().any(|hashed| hashed.is_new) {
             let mut new_cache = DigestCache::default();
-            for (File { path, metadata, .. }, content) in &files {
+            for Hashed { file: File { path, metadata, .. }, content, .. } in &files {
                 // A file that is being written is not cached, so the next scan hashes it again.
                 if content.size() == metadata.len() {
                     new_cache.insert(path, metadata, since, content);
@@ -181,9 +180,9 @@ impl Scan {
 
         let mut locations = HashMap::new();
         let count = files.len();
-        for (file, content) in files {
+        for Hashed { file, content, is_new } in files {
             // A file that was edited after the walk must rank among the recently changed ones.
-            let current = is_new(&file).then(|| fs::metadata(&file.source).ok()).flatten();
+            let current = is_new.then(|| fs::metadata(&file.source).ok()).flatten();
             let File { path, source, metadata } = file;
             let current = current.as_ref().unwrap_or(&metadata);
             let changed = (current.ctime(), current.ctime_nsec());
@@ -546,23 +545,32 @@ fn has_vanished(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound
 }
 
+/// A file with its content.
+struct Hashed {
+    file: File,
+    content: Content,
+    /// Whether the file was read, because the cache did not have its content.
+    is_new: bool,
+}
+
 /// Hashes files in parallel, and returns those that still exist with their contents.
 fn hash(
     files: Vec<File>,
     additions: &Additions,
     cache: &DigestCache,
-) -> Result<Vec<(File, Content)>, Error> {
+) -> Result<Vec<Hashed>, Error> {
     // Every unreadable file is reported, so none of them stops the work.
     let Ok(results) = parallel::try_map(&files, |File { path, source, metadata }| {
         let cached = cache.content(path, metadata);
-        Ok::<_, Infallible>(cached.map_or_else(|| Content::of_file(source), Ok))
+        let is_new = cached.is_none();
+        Ok::<_, Infallible>((cached.map_or_else(|| Content::of_file(source), Ok), is_new))
     });
 
     let mut hashed = Vec::new();
     let mut failed = Vec::new();
-    for (file, content) in files.into_iter().zip(results) {
+    for (file, (content, is_new)) in files.into_iter().zip(results) {
         match content {
-            Ok(content) => hashed.push((file, content)),
+            Ok(content) => hashed.push(Hashed { file, content, is_new }),
             Err(error) if !has_vanished(&error) => {
                 failed.push(format!("{} ({error})", file.path.display()));
             }
@@ -595,7 +603,7 @@ mod tests {
         let walked = Walked::new(root, &additions, Limits { bytes: 100, entries: 100 }).unwrap();
         fs::remove_file(root.join("gone")).unwrap();
         let hashed = hash(walked.files, &additions, &DigestCache::default())?;
-        Ok(hashed.into_iter().map(|(file, _)| file.path).collect())
+        Ok(hashed.into_iter().map(|hashed| hashed.file.path).collect())
     }
 
     #[test]
