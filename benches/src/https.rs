@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use muster_tests::{KubeApiserver, Kubernetes};
 use muster_trust::SERVER_NAME;
+use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -63,11 +63,8 @@ impl Api {
         for certificate in CertificateDer::pem_file_iter(authority).expect("a server has made it") {
             trusted.add(certificate.expect("it is PEM")).expect("it is a certificate");
         }
-        let builder = ClientConfig::builder_with_provider(muster_trust::crypto_provider());
-        let builder = builder.with_safe_default_protocol_versions().expect("ring supports them");
-        let config = builder.with_root_certificates(trusted).with_no_client_auth();
         Self {
-            connector: TlsConnector::from(Arc::new(config)),
+            connector: TlsConnector::from(Arc::new(muster_trust::external_client(trusted))),
             name: ServerName::try_from(name).expect("a name"),
             address: address.into(),
             token: token.into(),

@@ -85,8 +85,6 @@ enum CallError {
     #[error(transparent)]
     Denied(#[from] Denied),
     #[error(transparent)]
-    Tls(#[from] rustls::Error),
-    #[error(transparent)]
     Http(#[from] reqwest::Error),
 }
 
@@ -204,13 +202,8 @@ impl AdminClient {
 fn build_client(policy: Policy) -> Result<reqwest::Client, CallError> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let provider = muster_trust::crypto_provider();
-    let tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
     let builder = reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
+        .tls_backend_preconfigured(muster_trust::external_client(roots))
         .dns_resolver(policy)
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())

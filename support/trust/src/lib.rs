@@ -58,5 +58,5 @@ pub use renewal::{Error as RenewalError, ProvenCertificate, RenewalProof};
 pub use site::{SiteCertificates, SiteError, SiteFiles, SiteStatus};
 pub use socket::{Socket, socket_of};
 pub use subject::{Error as SubjectError, Issuance, Subject};
-pub use tls::{crypto_provider, install_crypto_provider};
+pub use tls::{crypto_provider, external_client, install_crypto_provider};
 pub use token::{Error as TokenError, JoinToken, Secret, Seed, TokenHash, UserToken};

@@ -1,4 +1,4 @@
-//! TLS configurations: only TLS 1.3, with ring.
+//! TLS configurations, with ring. Between Muster's own programs, only TLS 1.3 is allowed.
 
 use std::sync::Arc;
 
@@ -32,6 +32,16 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
 pub fn install_crypto_provider() {
     // This fails only if a provider is already installed.
     let _ = Arc::unwrap_or_clone(crypto_provider()).install_default();
+}
+
+/// Builds the configuration of a client without a certificate for a server that is not Muster's,
+/// such as a registry. Unlike the others, it also allows TLS 1.2.
+pub fn external_client(roots: RootCertStore) -> ClientConfig {
+    ClientConfig::builder_with_provider(crypto_provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth()
 }
 
 /// Builds a server configuration. Clients may have no certificate, but one from another authority

@@ -459,13 +459,5 @@ pub(crate) fn tls_config(registries: &Registries) -> Result<ClientConfig, Error>
             return Err(Error::Authority { file: file.clone() });
         }
     }
-    let provider = muster_trust::crypto_provider();
-    let builder = ClientConfig::builder_with_provider(provider);
-    // ring supports every version.
-    let builder = builder.with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| Error::Unreachable {
-        registry: "TLS".to_owned(),
-        problem: error.to_string(),
-    })?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+    Ok(muster_trust::external_client(roots))
 }

@@ -96,11 +96,5 @@ fn trusting(pem: &str) -> Result<ClientConfig, Box<dyn std::error::Error>> {
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         roots.add(certificate?)?;
     }
-
-    let provider = muster_trust::crypto_provider();
-    let config = ClientConfig::builder_with_provider(provider);
-    Ok(config
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth())
+    Ok(muster_trust::external_client(roots))
 }

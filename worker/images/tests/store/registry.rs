@@ -87,10 +87,7 @@ impl Drop for Registry {
 }
 
 fn tls() -> rustls::ClientConfig {
-    let provider = muster_trust::crypto_provider();
-    let builder = rustls::ClientConfig::builder_with_provider(provider);
-    let builder = builder.with_safe_default_protocol_versions().expect("ring has them");
-    builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth()
+    muster_trust::external_client(rustls::RootCertStore::empty())
 }
 
 fn of_fifty_layers() -> TestImage {
