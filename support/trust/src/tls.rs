@@ -34,8 +34,8 @@ pub fn install_crypto_provider() {
     let _ = Arc::unwrap_or_clone(crypto_provider()).install_default();
 }
 
-/// Builds the configuration of a client without a certificate for a server that is not Muster's,
-/// such as a registry. Unlike the others, it also allows TLS 1.2.
+/// Builds the configuration of an ordinary HTTPS client, as for a registry. It trusts `roots`,
+/// sends no certificate, and allows rustls's default versions of TLS.
 pub fn external_client(roots: RootCertStore) -> ClientConfig {
     ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
