@@ -74,7 +74,7 @@ fn a_waiting_job_is_told_whose_home_fills_the_node_and_how_to_free_it() {
     cluster.shell_on(node, &shrink).ok();
     cluster.machines.launch(node);
 
-    apply(&cluster, &writer("filler", "cat /dev/zero >$HOME/model"));
+    apply(&cluster, &writer("filler", "head -c 128M /dev/zero >$HOME/model"));
     cluster.wait_for_phase("filler", "Failed");
     cluster.muster(&["delete", "filler"]).ok();
     until("the node is closed", || {
