@@ -11,6 +11,8 @@ use serde_json::json;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/lighthouse.py");
 const TORCHFT: &str = "torchft==0.2.0";
+/// torchft has no build for Python 3.14.
+const IMAGE: &str = "python:3.11";
 
 #[derive(Default)]
 struct Times {
@@ -24,7 +26,7 @@ fn measure(cluster: &Cluster, groups: usize, port: Option<u16>, times: &mut Time
     let port = port.map(|port| port.to_string()).unwrap_or_default();
     for (index, name) in names.iter().enumerate() {
         let script = format!("exec python '{SCRIPT}' {index} {groups} {} {port}", rounds(500));
-        let job = Job::shell(name, 0, &script).image("python:3").env("PYTHONPATH", "packages");
+        let job = Job::shell(name, 0, &script).image(IMAGE).env("PYTHONPATH", "packages");
         let job = job.restart_policy("Never").each_template(|template| {
             template["metadata"]["annotations"] = json!({"muster.dev/lighthouse": "bench"});
         });
@@ -53,7 +55,7 @@ fn main() {
     println!("{}", describe_machine());
     let cluster = Cluster::start(1, "");
     let install = ["pip", "install", "--no-deps", "--target", "packages", TORCHFT];
-    let install = Job::new("install", 0, &install).image("python:3").restart_policy("Never");
+    let install = Job::new("install", 0, &install).image(IMAGE).restart_policy("Never");
     timed(&mut cluster.muster(&["run", "--rm", &install.write(cluster.path()).to_string_lossy()]));
     for groups in if is_measurement() { &[1, 32][..] } else { &[2] } {
         let mut ours = Times::default();

@@ -37,7 +37,8 @@ spec:
             restartPolicy: Never
             containers:
               - name: train
-                image: python:3
+                # Katib's client does not work with Python 3.14.
+                image: python:3.11
                 command:
                   - python
                   - regression.py

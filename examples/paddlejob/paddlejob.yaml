@@ -15,6 +15,7 @@ spec:
         spec:
           containers:
             - name: paddle
-              image: python:3
+              # Paddle has no build for Python 3.14.
+              image: python:3.11
               # The launcher would write its logs beside the script.
               command: [python, -m, paddle.distributed.launch, --log_dir, /tmp/muster-paddle, train.py]

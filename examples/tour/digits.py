@@ -3,11 +3,13 @@
 from kfp import dsl, kubernetes
 from kfp.dsl import Artifact, ClassificationMetrics, Dataset, Input, Metrics, Model, Output
 
+# The clients of Katib and KServe do not work with Python 3.14.
+CLIENT_IMAGE = "python:3.11"
 # Katib's tune() does not work with later versions of the Kubernetes client.
 KATIB_PACKAGES = ["kubeflow-katib", "kubernetes<36", "scikit-learn"]
 
 
-@dsl.component(base_image="python", packages_to_install=KATIB_PACKAGES)
+@dsl.component(base_image=CLIENT_IMAGE, packages_to_install=KATIB_PACKAGES)
 def prepare(data: Output[Dataset]) -> None:
     """Splits 1,797 images of 8 by 8 pixels into sets for training, tuning and testing."""
     import numpy as np
@@ -23,7 +25,7 @@ def prepare(data: Output[Dataset]) -> None:
         np.savez_compressed(file, **arrays)
 
 
-@dsl.component(base_image="python", packages_to_install=KATIB_PACKAGES)
+@dsl.component(base_image=CLIENT_IMAGE, packages_to_install=KATIB_PACKAGES)
 def tune(data: Input[Dataset], width: int, run_id: str) -> float:
     """Finds a learning rate with an experiment of short trainings."""
     import base64
@@ -168,7 +170,7 @@ def train(
         mlflow.log_artifacts(model.path, "model")
 
 
-@dsl.component(base_image="python", packages_to_install=["kserve", "kubernetes<36"])
+@dsl.component(base_image=CLIENT_IMAGE, packages_to_install=["kserve", "kubernetes<36"])
 def deploy(model: Input[Model], percent: int) -> str:
     """Creates or updates the service, and returns its URL once the new model answers."""
     import kserve

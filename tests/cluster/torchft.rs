@@ -16,7 +16,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 const TRAIN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/torchft/train.py");
-const TORCH: &str = "pytorch/pytorch:latest";
+/// The example's image. torchft has no build for Python 3.14.
+const TORCH: &str = "pytorch/pytorch:2.8.0-cuda12.8-cudnn9-runtime";
 /// Field 99 with the text `new`, as a later torchft might send it.
 const UNKNOWN_FIELD: &[u8] = b"\x9a\x06\x03new";
 
@@ -59,8 +60,7 @@ fn step_together(instance: &Instance) {
     assert!(others.starts_with(&weights), "{weights} and {others}");
 }
 
-/// Installs torchft into a folder and returns its path. This reuses the other tests' torch, because
-/// an environment with both would take minutes to build.
+/// Installs torchft into a folder and returns its path.
 fn install(instance: &Instance) -> String {
     let packages = instance.data().join("packages").display().to_string();
     let script = "pip install opentelemetry-exporter-otlp-proto-http==1.39.1 && \

@@ -8,6 +8,7 @@ cannot build it (no network, no venv module); stderr then holds the reason for s
 """
 
 import fcntl
+import os
 import pathlib
 import shutil
 import subprocess
@@ -83,6 +84,19 @@ ALONE = {
         "nvidia-nccl-cu12==2.27.5",
     ],
 }
+# These have no build for Python 3.14. They get the system's Python, which test machines also have.
+OLDER_PYTHON = {"kserve-clients": "python3.11", "tensorflow-2.13": "python3.11"}
+
+
+def interpreter(which):
+    name = OLDER_PYTHON.get(which)
+    if name is None:
+        return sys.executable
+    found = shutil.which(name, path=os.defpath)
+    if found is None:
+        print(f"{which} needs {name} in {os.defpath}", file=sys.stderr)
+        sys.exit(CANNOT)
+    return found
 
 
 def run(command):
@@ -104,7 +118,7 @@ def main():
         made = folder / "packages.txt"
         if not made.exists() or made.read_text(encoding="utf-8").split() != packages + alone:
             shutil.rmtree(folder, ignore_errors=True)
-            run([sys.executable, "-m", "venv", str(folder)])
+            run([interpreter(which), "-m", "venv", str(folder)])
             pip = [str(folder / "bin" / "python"), "-m", "pip", "install", "--quiet", "--no-cache-dir"]
             # The tests import a small part of these packages, and Python compiles that part on first use.
             pip.append("--no-compile")

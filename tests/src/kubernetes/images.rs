@@ -13,6 +13,7 @@ use super::containerd::MACHINE_USR;
 use crate::binary::{Outcome, muster};
 use crate::busybox::{file_system, named_image_archive, pack};
 use crate::cache::environments;
+use crate::python;
 use crate::wait::until;
 
 /// The working directory of an image, which holds its files.
@@ -107,7 +108,7 @@ impl Kubernetes {
                     symlink(format!("{MACHINE_USR}/{name}"), link)?;
                 }
             }
-            Ok(())
+            copy_python(&image.environment, root)
         });
         if image.name.ends_with(":latest") || !image.name.contains(':') {
             self.forbid_pulls();
@@ -162,6 +163,20 @@ impl Kubernetes {
             (admitted["spec"]["containers"][0]["imagePullPolicy"] == "Never").then_some(())
         });
     }
+}
+
+/// Copies the Python of an environment below `root`, unless every container sees it anyway.
+fn copy_python(environment: &Path, root: &Path) -> std::io::Result<()> {
+    let installation = python::installation_of(&environment.join("bin/python"));
+    let mounted = [Path::new("/usr"), python::default_installation(), &environments()];
+    if !mounted.iter().any(|folder| installation.starts_with(folder)) {
+        let target = root.join(installation.strip_prefix("/").expect("an absolute path"));
+        fs::create_dir_all(&target)?;
+        let mut copy = Command::new("cp");
+        copy.arg("-aT").arg(installation.canonicalize()?).arg(target);
+        Outcome::of(copy.output()?).ok();
+    }
+    Ok(())
 }
 
 /// Copies a program to `usr/bin` below `root`, with the shared libraries that it loads.
