@@ -37,8 +37,7 @@ spec:
             restartPolicy: Never
             containers:
               - name: train
-                # Katib's client does not work with Python 3.14.
-                image: python:3.11
+                image: python:3
                 command:
                   - python
                   - regression.py

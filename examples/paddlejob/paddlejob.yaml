@@ -15,7 +15,6 @@ spec:
         spec:
           containers:
             - name: paddle
-              # Paddle has no build for Python 3.14.
-              image: python:3.11
+              image: python:3
               # The launcher would write its logs beside the script.
               command: [python, -m, paddle.distributed.launch, --log_dir, /tmp/muster-paddle, train.py]

@@ -1,5 +1,4 @@
 # Two replica groups that train one model. `muster apply -f examples/torchft/groups.yaml`
-# torchft has no build for Python 3.14, so the image is one with an older Python.
 apiVersion: kubeflow.org/v1
 kind: PyTorchJob
 metadata:
@@ -17,7 +16,7 @@ spec:
         spec:
           containers:
             - name: pytorch
-              image: pytorch/pytorch:2.8.0-cuda12.8-cudnn9-runtime
+              image: pytorch/pytorch:latest
               command: [python, train.py]
 ---
 apiVersion: kubeflow.org/v1
@@ -37,5 +36,5 @@ spec:
         spec:
           containers:
             - name: pytorch
-              image: pytorch/pytorch:2.8.0-cuda12.8-cudnn9-runtime
+              image: pytorch/pytorch:latest
               command: [python, train.py]

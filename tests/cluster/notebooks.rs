@@ -280,9 +280,8 @@ fn clients_work_in_a_cell_without_arguments() {
 fn katibs_client_tunes_a_function_from_a_cell() {
     let Some(browser) = browser() else { return };
     let instance = Instance::up();
-    // The client requires a protobuf that Python 3.14 cannot load.
-    let image = "--image=jupyter/minimal-notebook:python-3.11";
-    let create = ["create", image, "--packages=kubeflow-katib, kubernetes<36"];
+    let create =
+        ["create", "--image=jupyter/minimal-notebook", "--packages=kubeflow-katib, kubernetes<36"];
     let mut lab = Lab::open(&browser, &instance, &create);
     for line in [
         "from kubeflow import katib; client = katib.KatibClient()",

@@ -73,7 +73,7 @@ fn a_model_of_the_kserve_sdk_is_served_from_its_script_and_from_its_class() {
 
     for source in [script.as_str(), class] {
         fs::write(folder.path().join("m.py"), source).expect("it is writable");
-        let serve = "serve m.py --image python:3.11 --packages kserve==0.21.0 -o json";
+        let serve = "serve m.py --image python --packages kserve==0.21.0 -o json";
         let served = muster(&instance, folder.path(), serve).json();
         assert_eq!(served["chosen"]["class"], "Scale", "{served:#}");
 

@@ -16,8 +16,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 const TRAIN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/torchft/train.py");
-/// The example's image. torchft has no build for Python 3.14.
-const TORCH: &str = "pytorch/pytorch:2.8.0-cuda12.8-cudnn9-runtime";
+const TORCH: &str = "pytorch/pytorch:latest";
+const PACKAGES: &str = "torchft==0.2.0, opentelemetry-sdk==1.39.1";
 /// Field 99 with the text `new`, as a later torchft might send it.
 const UNKNOWN_FIELD: &[u8] = b"\x9a\x06\x03new";
 
@@ -60,30 +60,18 @@ fn step_together(instance: &Instance) {
     assert!(others.starts_with(&weights), "{weights} and {others}");
 }
 
-/// Installs torchft into a folder and returns its path.
-fn install(instance: &Instance) -> String {
-    let packages = instance.data().join("packages").display().to_string();
-    let script = "pip install opentelemetry-exporter-otlp-proto-http==1.39.1 && \
-                  pip install --no-deps torchft==0.2.0";
-    let install = Job::shell("install", 0, script).image(TORCH).env("PIP_TARGET", &packages);
-    instance.submit(install.restart_policy("Never")).ok();
-    instance.wait_for_phase("install", "Succeeded");
-    packages
-}
-
-fn group(name: &str, packages: &str, wrapper: &[&str]) -> Job {
+fn group(name: &str, wrapper: &[&str]) -> Job {
     let train = ["python", TRAIN, "--print-every=10", "--steps=100000000"];
-    let job = Job::new(name, 0, &[wrapper, &train].concat());
-    job.image(TORCH).env("PYTHONPATH", packages).env("OMP_NUM_THREADS", "1")
+    Job::new(name, 0, &[wrapper, &train].concat()).image(TORCH).env("OMP_NUM_THREADS", "1")
 }
 
 #[test]
 #[ignore = "long: installs torchft and trains through faults"]
 fn a_training_survives_its_leader_its_agent_and_one_of_its_groups() {
     let mut members = Members::start(3);
-    let packages = install(&members.agent);
+    let packages = json!({"muster.dev/packages": PACKAGES});
     for name in ["one", "two"] {
-        members.agent.submit(annotated(group(name, &packages, &[]), &json!({}))).ok();
+        members.agent.submit(annotated(group(name, &[]), &packages)).ok();
     }
     step_together(&members.agent);
 
@@ -112,9 +100,8 @@ fn a_training_survives_its_leader_its_agent_and_one_of_its_groups() {
 #[ignore = "long: torchft on separate machines"]
 fn groups_on_machines_of_their_own_go_on_when_the_leader_or_a_node_falls_silent() {
     let Some(machines) = Machines::start(3, 2) else { return };
-    // The simulated machines have no package access, so install the packages first.
-    let outside = Instance::up();
-    let packages = install(&outside);
+    // The simulated machines have no package access, so build the environment first.
+    Instance::up().muster(&["env", "build", TORCH, "--packages", PACKAGES]).ok();
     machines.transfer_leadership(1);
 
     for (name, machine) in [("one", 3), ("two", 4)] {
@@ -122,8 +109,9 @@ fn groups_on_machines_of_their_own_go_on_when_the_leader_or_a_node_falls_silent(
         let rename = r#"echo $0 > /proc/sys/kernel/hostname && exec "$@""#;
         let wrapper = ["unshare", "--uts", "sh", "-c", rename, &Net::address(machine)];
         let node = format!("node-{machine}");
-        let job = group(name, &packages, &wrapper).each_template(|template| {
-            template["metadata"]["annotations"] = json!({"muster.dev/lighthouse": "test"});
+        let job = group(name, &wrapper).each_template(|template| {
+            template["metadata"]["annotations"] =
+                json!({"muster.dev/lighthouse": "test", "muster.dev/packages": PACKAGES});
             template["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": node});
         });
         machines.muster(&["apply", "-f", &job.write(machines.shared()).to_string_lossy()]).ok();

@@ -94,8 +94,7 @@ fn the_examples_of_the_other_frameworks_run() {
     run(&cluster, "xgboostjob/xgboostjob.yaml", python("xgboost-cpu"), "rank 0 of 3: loss");
     run(&cluster, "jaxjob/jaxjob.yaml", python("jax"), line);
     run(&cluster, "tfjob/strategy.yaml", Image::python("tensorflow/tensorflow:latest", ""), line);
-    let paddle = Image::python("python:3.11", "paddlepaddle, setuptools");
-    run(&cluster, "paddlejob/paddlejob.yaml", paddle, line);
+    run(&cluster, "paddlejob/paddlejob.yaml", python("paddlepaddle, setuptools"), line);
 }
 
 /// Returns an image with Open MPI, and with ssh configured as in the images of mpi-operator.

@@ -30,6 +30,7 @@ mod pip_config;
 mod process;
 mod progress;
 mod python_download;
+mod python_limits;
 mod recipe;
 mod requirement;
 mod scripts;

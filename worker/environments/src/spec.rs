@@ -8,7 +8,8 @@ use crate::version::PythonConstraint;
 /// A requested virtual environment. The build also depends on the machine: see `Recipe`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EnvironmentSpec {
-    /// The requested Python version. `None` uses the machine's `python3`.
+    /// The requested Python version. `None` uses the machine's `python3`, unless a package is known
+    /// to need an older one.
     pub python: Option<PythonConstraint>,
     /// Whether an exact `python` version is mandatory instead of preferred.
     pub needs_python: bool,

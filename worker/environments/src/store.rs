@@ -35,6 +35,7 @@ use crate::marker::{Marker, looks_intact};
 use crate::pip_config::PipConfig;
 use crate::progress::{Phase, Progress, Reporter};
 use crate::python_download;
+use crate::python_limits;
 use crate::recipe::{Recipe, TorchBackend, needs_torch};
 use crate::requirement::Requirement;
 use crate::spec::{EnvironmentSpec, Gpu};
@@ -143,7 +144,9 @@ impl EnvironmentStore {
         let cancel = &context.cancel;
         let store_context =
             StoreContext { machine: &self.machine, pip: &pip, root: &self.root, cancel };
-        let choice = self.python(spec.python.as_ref(), &store_context, &mut reporter)?;
+        let requirements = spec.packages_for(&context.gpu);
+        let python = python_limits::narrow(spec.python, &requirements);
+        let choice = self.python(python.as_ref(), &store_context, &mut reporter)?;
         if let Some(PythonConstraint::Exactly(wanted)) = spec.python
             && spec.needs_python
             && wanted != choice.interpreter.minor()
@@ -156,7 +159,7 @@ impl EnvironmentStore {
             store_context,
             spec,
             context,
-            requirements: spec.packages_for(&context.gpu),
+            requirements,
             wanted: Wanted::new(spec, context, choice.interpreter.minor()),
             choice,
             interpreters: &self.interpreters,
