@@ -4,27 +4,32 @@
 //! limit, and installs a protobuf for Katib's client that cannot be imported.
 
 use crate::requirement::Requirement;
-use crate::version::{PythonConstraint, PythonMinor};
+use crate::version::{PythonConstraint, PythonMinor, Version};
 
 /// Packages, each with the first minor version of Python 3 that it does not support.
-const LIMITS: [(&str, u32); 10] = [
+const LIMITS: [(&str, u32); 11] = [
     ("kserve", 14),
     ("kubeflow-katib", 14),
     ("onnxruntime", 15),
     ("onnxruntime-gpu", 15),
     ("orjson", 15),
     ("paddlepaddle", 14),
+    ("paddlepaddle-gpu", 14),
     ("ray", 15),
     ("tensorflow", 15),
     ("tensorflow-cpu", 15),
     ("torchft", 14),
 ];
 
+/// Stricter limits for a package that is pinned to a release before the given one.
+const LIMITS_OF_OLD_RELEASES: [(&str, &str, u32); 1] = [("ray", "2.55", 14)];
+
 /// Narrows a constraint to the Pythons that support all of `packages`. It stays as it is if it
-/// names one version, or if no Python would be left.
+/// names one version, or if that would exclude every Python or the one that a job has run with.
 pub(crate) fn narrow(
     constraint: Option<PythonConstraint>,
     packages: &[Requirement],
+    has_run_with: Option<PythonMinor>,
 ) -> Option<PythonConstraint> {
     let (from, below) = match constraint {
         Some(PythonConstraint::Exactly(_)) => return constraint,
@@ -32,7 +37,7 @@ pub(crate) fn narrow(
         None => (None, None),
     };
     match packages.iter().filter_map(limit_of).chain(below).min() {
-        Some(below) if from.is_none_or(|from| from < below) => {
+        Some(below) if from.max(has_run_with).is_none_or(|needed| needed < below) => {
             Some(PythonConstraint::Between { from, below: Some(below) })
         }
         _ => constraint,
@@ -44,7 +49,11 @@ fn limit_of(package: &Requirement) -> Option<PythonMinor> {
     if package.has_marker() {
         return None;
     }
-    let (_, minor) = LIMITS.into_iter().find(|(name, _)| *name == package.name())?;
+    let pinned = package.pinned().and_then(Version::parse);
+    let old = LIMITS_OF_OLD_RELEASES.into_iter().filter_map(|(name, release, minor)| {
+        (*pinned.as_ref()? < Version::parse(release)?).then_some((name, minor))
+    });
+    let (_, minor) = old.chain(LIMITS).find(|(name, _)| *name == package.name())?;
     Some(PythonMinor { major: 3, minor })
 }
 
@@ -57,6 +66,8 @@ mod tests {
         for (constraint, packages, expected) in [
             ("", "numpy", ""),
             ("", "numpy, Ray[default]==2.61.0", "<3.15"),
+            ("", "ray[default]==2.52.0", "<3.14"),
+            ("", "orjson==2.0, numpy==2.0", "<3.15"),
             ("", "orjson, kubeflow_katib", "<3.14"),
             (">=3.10", "torch, torchft", ">=3.10,<3.14"),
             (">=3.9,<3.12", "ray", ">=3.9,<3.12"),
@@ -65,8 +76,16 @@ mod tests {
             ("", "ray; python_version < '3.15'", ""),
         ] {
             let list = Requirement::parse_list(packages, None).unwrap();
-            let narrowed = narrow(PythonConstraint::parse(constraint), &list);
+            let narrowed = narrow(PythonConstraint::parse(constraint), &list, None);
             assert_eq!(narrowed, PythonConstraint::parse(expected), "{constraint}: {packages}");
         }
+    }
+
+    #[test]
+    fn a_job_keeps_the_python_that_it_has_run_with() {
+        let list = Requirement::parse_list("kserve", None).unwrap();
+        let after = |python| narrow(None, &list, PythonMinor::parse(python));
+        assert_eq!(after("3.14"), None);
+        assert_eq!(after("3.13"), PythonConstraint::parse("<3.14"));
     }
 }

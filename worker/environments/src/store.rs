@@ -43,7 +43,7 @@ use crate::tested::without_build;
 use crate::torch_index;
 use crate::usage::EnvironmentState;
 use crate::uv::{Uv, UvFinder};
-use crate::version::{PythonConstraint, Version};
+use crate::version::{PythonConstraint, PythonMinor, Version};
 
 /// A directory of environments.
 #[derive(Debug)]
@@ -145,7 +145,9 @@ impl EnvironmentStore {
         let store_context =
             StoreContext { machine: &self.machine, pip: &pip, root: &self.root, cancel };
         let requirements = spec.packages_for(&context.gpu);
-        let python = python_limits::narrow(spec.python, &requirements);
+        let pin = context.history.pins.get(&spec.pin_key());
+        let has_run_with = pin.map(|pin| PythonMinor { major: 3, minor: pin.python_minor });
+        let python = python_limits::narrow(spec.python, &requirements, has_run_with);
         let choice = self.python(python.as_ref(), &store_context, &mut reporter)?;
         if let Some(PythonConstraint::Exactly(wanted)) = spec.python
             && spec.needs_python

@@ -60,6 +60,23 @@ fn a_python_without_venv_says_what_to_install() {
 }
 
 #[test]
+fn a_package_that_the_default_python_cannot_run_gets_an_older_one() {
+    let home = tempfile::tempdir().expect("a temporary folder");
+    for (name, version) in [("python3", "3.15.1"), ("python3.14", "3.14.8")] {
+        let script = WITHOUT_VENV.replace("3.11.2", version);
+        program(home.path(), name, &script.replace("/usr/bin/python3", &format!("/{version}")));
+    }
+    let folder = home.path().to_str().expect("text");
+    let fixture = TestStore::on(Machine::from_variables([("PATH", folder), ("HOME", folder)]));
+
+    // The error names the interpreter that was chosen.
+    for (packages, version) in [("six", "/3.15.1"), ("ray", "/3.14.8")] {
+        let error = fixture.ensure(packages).expect_err("neither Python has venv");
+        assert!(error.to_string().contains(version), "{packages}: {error}");
+    }
+}
+
+#[test]
 fn a_python_that_must_be_another_one_is_not_replaced() {
     let home = tempfile::tempdir().expect("a temporary folder");
     program(home.path(), "python3", WITHOUT_VENV);
