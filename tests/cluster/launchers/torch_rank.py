@@ -20,6 +20,9 @@ def communicate():
         if os.path.exists(f"fail-{rank}"):
             raise ValueError("a mistake")
         time.sleep(0.05)
+    if dist.is_initialized():
+        # Otherwise a rank could close its connections while its peer is still setting them up.
+        dist.barrier()
 
 
 def spawned(rank):
