@@ -6,7 +6,7 @@ mod differences;
 use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -17,6 +17,9 @@ use crate::suite::{self, Results, Run, Selection, Tier};
 
 /// The latest release, whose data, commands and members must keep working.
 pub(crate) const RELEASED_COMMIT: &str = "0dc29627";
+/// The Python that the release's cluster tests were written for. Their scripts assume that loaders
+/// fork their workers, and some of their packages have no build for a current Python.
+const RELEASED_PYTHON: &str = "/usr/bin/python3.11";
 const PROGRAM_TREE: &str = "target/released/program";
 /// Outside the checkout, so that a new checkout does not compile the dependencies again.
 const BUILD_TESTS: &str = "build --package=muster-tests --test=cluster --target-dir=../target";
@@ -84,6 +87,7 @@ pub(crate) fn run_tests(
         ("MUSTER_TEST_BINARY", suite::program_under_test(root, "build --bins")?.into()),
         ("MUSTER_TEST_CACHE", cache.unwrap_or_else(|| root.join("target/test-envs").into())),
         (SOURCES_VARIABLE, root.into()),
+        ("PATH", path_with_released_python(root)?),
     ];
     let selection = Selection::UpTo(tier);
     let run = Run { build: BUILD_TESTS, selection, filters, variables, budget: None };
@@ -97,6 +101,32 @@ pub(crate) fn run_tests(
         ));
     }
     Ok(findings)
+}
+
+/// Returns a `PATH` in which `python3` and `python` are [`RELEASED_PYTHON`].
+fn path_with_released_python(root: &Path) -> Result<OsString, String> {
+    if !Path::new(RELEASED_PYTHON).exists() {
+        return Err(format!("the tests of {RELEASED_COMMIT} need {RELEASED_PYTHON}; install it"));
+    }
+
+    let programs = root.join("target/released/python");
+    install_once(&programs, RELEASED_PYTHON, || {
+        // An environment would refer to a link by its path, which simulated machines do not have.
+        let script = format!("#!/bin/sh\nexec {RELEASED_PYTHON} \"$@\"\n");
+        for program in ["python", "python3"].map(|name| programs.join(name)) {
+            fs::write(&program, &script)
+                .and_then(|()| fs::set_permissions(&program, fs::Permissions::from_mode(0o755)))
+                .map_err(|error| format!("{}: {error}", program.display()))?;
+        }
+        Ok(())
+    })?;
+
+    let mut path = programs.into_os_string();
+    if let Some(inherited) = std::env::var_os("PATH") {
+        path.push(":");
+        path.push(inherited);
+    }
+    Ok(path)
 }
 
 /// Returns a checkout of the release that has the current Python packages, and whose tests expect
