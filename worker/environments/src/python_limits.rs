@@ -25,7 +25,8 @@ const LIMITS: [(&str, u32); 11] = [
 const LIMITS_OF_OLD_RELEASES: [(&str, &str, u32); 1] = [("ray", "2.55", 14)];
 
 /// Narrows a constraint to the Pythons that support all of `packages`. It stays as it is if it
-/// names one version, or if that would exclude every Python or the one that a job has run with.
+/// names one version. A limit is ignored if it would exclude every Python that the constraint
+/// allows, or the one that a job has run with.
 pub(crate) fn narrow(
     constraint: Option<PythonConstraint>,
     packages: &[Requirement],
@@ -36,11 +37,12 @@ pub(crate) fn narrow(
         Some(PythonConstraint::Between { from, below }) => (from, below),
         None => (None, None),
     };
-    match packages.iter().filter_map(limit_of).chain(below).min() {
-        Some(below) if from.max(has_run_with).is_none_or(|needed| needed < below) => {
-            Some(PythonConstraint::Between { from, below: Some(below) })
-        }
-        _ => constraint,
+    let needed = from.max(has_run_with);
+    let limits = packages.iter().filter_map(limit_of);
+    let limits = limits.filter(|limit| needed.is_none_or(|needed| needed < *limit));
+    match limits.chain(below).min() {
+        Some(below) => Some(PythonConstraint::Between { from, below: Some(below) }),
+        None => constraint,
     }
 }
 
@@ -82,10 +84,11 @@ mod tests {
     }
 
     #[test]
-    fn a_job_keeps_the_python_that_it_has_run_with() {
-        let list = Requirement::parse_list("kserve", None).unwrap();
+    fn the_python_that_a_job_has_run_with_is_not_excluded() {
+        let list = Requirement::parse_list("kserve, ray", None).unwrap();
         let after = |python| narrow(None, &list, PythonMinor::parse(python));
-        assert_eq!(after("3.14"), None);
+        assert_eq!(after("3.15"), None);
+        assert_eq!(after("3.14"), PythonConstraint::parse("<3.15"));
         assert_eq!(after("3.13"), PythonConstraint::parse("<3.14"));
     }
 }
