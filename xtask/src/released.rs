@@ -111,7 +111,8 @@ fn path_with_released_python(root: &Path) -> Result<OsString, String> {
 
     let programs = root.join("target/released/python");
     install_once(&programs, RELEASED_PYTHON, || {
-        // An environment would refer to a link by its path, which simulated machines do not have.
+        // These are not links, because an environment would record a link's path, which the
+        // simulated machines do not have.
         let script = format!("#!/bin/sh\nexec {RELEASED_PYTHON} \"$@\"\n");
         for program in ["python", "python3"].map(|name| programs.join(name)) {
             fs::write(&program, &script)
