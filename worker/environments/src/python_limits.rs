@@ -6,23 +6,22 @@
 use crate::requirement::Requirement;
 use crate::version::{PythonConstraint, PythonMinor, Version};
 
-/// Packages, each with the first minor version of Python 3 that it does not support.
-const LIMITS: [(&str, u32); 11] = [
-    ("kserve", 14),
-    ("kubeflow-katib", 14),
-    ("onnxruntime", 15),
-    ("onnxruntime-gpu", 15),
-    ("orjson", 15),
-    ("paddlepaddle", 14),
-    ("paddlepaddle-gpu", 14),
-    ("ray", 15),
-    ("tensorflow", 15),
-    ("tensorflow-cpu", 15),
-    ("torchft", 14),
+/// Packages, each with the first minor version of Python 3 that it does not support. A row with a
+/// release applies only if the package is pinned to an earlier one.
+const LIMITS: [(&str, Option<&str>, u32); 12] = [
+    ("kserve", None, 14),
+    ("kubeflow-katib", None, 14),
+    ("onnxruntime", None, 15),
+    ("onnxruntime-gpu", None, 15),
+    ("orjson", None, 15),
+    ("paddlepaddle", None, 14),
+    ("paddlepaddle-gpu", None, 14),
+    ("ray", None, 15),
+    ("ray", Some("2.55"), 14),
+    ("tensorflow", None, 15),
+    ("tensorflow-cpu", None, 15),
+    ("torchft", None, 14),
 ];
-
-/// Stricter limits for a package that is pinned to a release before the given one.
-const LIMITS_OF_OLD_RELEASES: [(&str, &str, u32); 1] = [("ray", "2.55", 14)];
 
 /// Narrows a constraint to the Pythons that support all of `packages`. It stays as it is if it
 /// names one version. A limit is ignored if it would exclude every Python that the constraint
@@ -38,7 +37,8 @@ pub(crate) fn narrow(
         None => (None, None),
     };
     let needed = from.max(has_run_with);
-    let limits = packages.iter().filter_map(limit_of);
+    // A marker may leave the package out for the very Python that it does not support.
+    let limits = packages.iter().filter(|package| !package.has_marker()).flat_map(limits_of);
     let limits = limits.filter(|limit| needed.is_none_or(|needed| needed < *limit));
     match limits.chain(below).min() {
         Some(below) => Some(PythonConstraint::Between { from, below: Some(below) }),
@@ -46,17 +46,15 @@ pub(crate) fn narrow(
     }
 }
 
-fn limit_of(package: &Requirement) -> Option<PythonMinor> {
-    // A marker may leave the package out for the very Python that it does not support.
-    if package.has_marker() {
-        return None;
-    }
-    let pinned = package.pinned().and_then(Version::parse);
-    let old = LIMITS_OF_OLD_RELEASES.into_iter().filter_map(|(name, release, minor)| {
-        (*pinned.as_ref()? < Version::parse(release)?).then_some((name, minor))
-    });
-    let (_, minor) = old.chain(LIMITS).find(|(name, _)| *name == package.name())?;
-    Some(PythonMinor { major: 3, minor })
+fn limits_of(package: &Requirement) -> impl Iterator<Item = PythonMinor> {
+    let is_pinned_before = move |release: &str| {
+        let pinned = package.pinned().and_then(Version::parse);
+        pinned.zip(Version::parse(release)).is_some_and(|(pinned, release)| pinned < release)
+    };
+    LIMITS.into_iter().filter_map(move |(name, release, minor)| {
+        let applies = name == package.name() && release.is_none_or(is_pinned_before);
+        applies.then_some(PythonMinor { major: 3, minor })
+    })
 }
 
 #[cfg(test)]
@@ -74,6 +72,7 @@ mod tests {
             (">=3.10", "torch, torchft", ">=3.10,<3.14"),
             (">=3.9,<3.12", "ray", ">=3.9,<3.12"),
             (">=3.14", "kserve", ">=3.14"),
+            (">=3.14", "ray==2.52.0", ">=3.14,<3.15"),
             ("3.15", "ray", "3.15"),
             ("", "ray; python_version < '3.15'", ""),
         ] {

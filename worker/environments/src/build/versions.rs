@@ -15,7 +15,6 @@ use crate::progress::Reporter;
 use crate::recipe::{Preference, digest};
 use crate::requirement::{Requirement, normalize_name};
 use crate::spec::EnvironmentSpec;
-use crate::store::BuildContext;
 use crate::tested::{TESTED_TEXT, VersionList, WHEEL_ARGUMENTS, release, without_build};
 use crate::uv::Uv;
 use crate::version::PythonMinor;
@@ -37,7 +36,8 @@ pub(crate) struct Wanted<'a> {
 impl<'a> Wanted<'a> {
     pub(crate) fn new(
         spec: &EnvironmentSpec,
-        context: &'a BuildContext,
+        requirements: &[Requirement],
+        pin: Option<&'a PackagePin>,
         python: PythonMinor,
     ) -> Self {
         // The tested versions have no wheels for a later Python.
@@ -46,10 +46,9 @@ impl<'a> Wanted<'a> {
             let is_implied = package.name() == "pip" && !spec.packages.contains(package);
             applies && (is_implied || spec.tested.contains(package.name()))
         };
-        let (tested, own): (Vec<_>, Vec<_>) =
-            spec.packages_for(&context.gpu).into_iter().partition(is_tested);
+        let (tested, own): (Vec<_>, Vec<_>) = requirements.iter().cloned().partition(is_tested);
         let own = own.iter().map(|package| package.name().to_owned()).collect();
-        Self { tested, own, pin: context.history.pins.get(&spec.pin_key()) }
+        Self { tested, own, pin }
     }
 
     pub(crate) fn preference(&self) -> Option<Preference> {
