@@ -17,8 +17,9 @@ use crate::suite::{self, Results, Run, Selection, Tier};
 
 /// The latest release, whose data, commands and members must keep working.
 pub(crate) const RELEASED_COMMIT: &str = "0dc29627";
-/// The Python that the release's cluster tests were written for. Their scripts assume that loaders
-/// fork their workers, and some of their packages have no build for a current Python.
+/// The Python that the release was written for. The scripts of its cluster tests assume that
+/// loaders fork their workers, and some of their packages have no build for a current Python. Its
+/// standbys fail in a Python that was built for an old glibc, such as conda's.
 const RELEASED_PYTHON: &str = "/usr/bin/python3.11";
 const PROGRAM_TREE: &str = "target/released/program";
 /// Outside the checkout, so that a new checkout does not compile the dependencies again.
@@ -104,9 +105,9 @@ pub(crate) fn run_tests(
 }
 
 /// Returns a `PATH` in which `python3` and `python` are [`RELEASED_PYTHON`].
-fn path_with_released_python(root: &Path) -> Result<OsString, String> {
+pub(crate) fn path_with_released_python(root: &Path) -> Result<OsString, String> {
     if !Path::new(RELEASED_PYTHON).exists() {
-        return Err(format!("the tests of {RELEASED_COMMIT} need {RELEASED_PYTHON}; install it"));
+        return Err(format!("the release {RELEASED_COMMIT} needs {RELEASED_PYTHON}; install it"));
     }
 
     let programs = root.join("target/released/python");
