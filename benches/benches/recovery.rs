@@ -5,7 +5,8 @@
 //!
 //! Arguments select parts: `barriers`, `restarts`, `goodput`, `large` for the goodput, recovery and
 //! pauses with GPT-2's state, and `steps` for the speed of an undisturbed training. Without any,
-//! all parts run. `trainer` runs only that script's restarts.
+//! all parts run. `trainer` runs only that script's restarts. `restarts` waits for the standbys
+//! before each kill, whereas `goodput` and `large` kill on schedule.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,18 +17,22 @@ use muster_benches::{
     Cluster, Samples, compare, describe_machine, is_measurement, is_selected, rounds, timed,
 };
 use muster_tests::{Job, TeamCluster, until_within};
+use serde_json::Value;
 use tempfile::TempDir;
 
 const BENCHES: &str = env!("CARGO_MANIFEST_DIR");
 const TRAINER: &str = "recovery_trainer.py";
 const RANK_COUNT: usize = 2;
-/// Long enough for a standby to be prepared.
+/// The shortest time between kills. It usually suffices to start the standbys of all processes.
 const RESTART_INTERVAL: Duration = Duration::from_secs(25);
 const GOODPUT_INTERVAL: Duration = Duration::from_secs(60);
 /// The seconds between kills, whose mean is that interval. Equal ones would always hit the same
 /// phase between two saves.
 const SECONDS_BETWEEN_KILLS: [u64; 10] = [60, 35, 80, 50, 70, 45, 90, 30, 65, 75];
 const PAUSE_PER_USUAL_GAP: f64 = 10.0;
+/// A standby is given up after five minutes of imports.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(330);
+const STANDBY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The first start may have to build the environment.
 const START_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -69,8 +74,8 @@ struct Kills {
     recoveries: Samples,
 }
 
-/// Repeatedly kills a rank that is training.
-fn kills(folder: &Path, ranks: usize, delays: &[Duration]) -> Kills {
+/// Repeatedly kills a rank that is training. It calls `before_kill` after each delay.
+fn kills(folder: &Path, ranks: usize, delays: &[Duration], before_kill: impl Fn()) -> Kills {
     let mut kills = Kills::default();
     let mut victim = stepped(folder, ranks, 0);
     let mut killed = Instant::now();
@@ -78,6 +83,7 @@ fn kills(folder: &Path, ranks: usize, delays: &[Duration]) -> Kills {
         until_within(2 * GOODPUT_INTERVAL, "the next fault is due", || {
             (killed.elapsed() >= *delay).then_some(())
         });
+        before_kill();
         killed = Instant::now();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is set");
         kills.times.push(now.as_secs_f64());
@@ -117,7 +123,9 @@ fn torchrun(bin: &Path, script: &str, workers: u32) -> Samples {
     let folder = tempfile::tempdir().expect("room");
     let mut command = torchrun_command(bin, RANK_COUNT, script, folder.path());
     command.env("LOADER_WORKERS", workers.to_string());
-    while_running(command, || kills(folder.path(), RANK_COUNT, &[Duration::ZERO; 5]).recoveries)
+    while_running(command, || {
+        kills(folder.path(), RANK_COUNT, &[Duration::ZERO; 5], || ()).recoveries
+    })
 }
 
 /// Starts a job in a folder of its own, and returns that folder. `launcher` precedes the script.
@@ -131,6 +139,26 @@ fn submit(cluster: &Cluster, name: &str, launcher: &str, script: &str) -> PathBu
     run.args(["--packages", TeamCluster::PACKAGES]).args(launcher.split(' ')).arg(script);
     timed(run.current_dir(&folder));
     folder
+}
+
+/// Waits until a job's next restart would be warm. On a slow machine, the standbys' imports take
+/// longer than [`RESTART_INTERVAL`].
+#[expect(clippy::disallowed_methods, reason = "more frequent requests would slow the imports down")]
+fn wait_until_warm(cluster: &Cluster, job: &str) {
+    let started = Instant::now();
+    loop {
+        let (_, output) = timed(&mut cluster.muster(&["describe", job, "-o", "json"]));
+        let description: Value = serde_json::from_slice(&output.stdout).expect("it prints JSON");
+        let next = &description["nextRestart"];
+        if next["warm"] == true {
+            return;
+        }
+        assert!(
+            started.elapsed() < STANDBY_TIMEOUT,
+            "the next restart of {job} stays cold: {next}"
+        );
+        std::thread::sleep(STANDBY_POLL_INTERVAL);
+    }
 }
 
 fn restarts(cluster: &Cluster) {
@@ -148,7 +176,8 @@ fn restarts(cluster: &Cluster) {
             let job = format!("{name}-{how}");
             let options = format!("{limit}--env LOADER_WORKERS={workers} {launcher}");
             let folder = submit(cluster, &job, &options, &script);
-            let ours = kills(&folder, RANK_COUNT, &[RESTART_INTERVAL; 3]).recoveries;
+            let wait = || wait_until_warm(cluster, &job);
+            let ours = kills(&folder, RANK_COUNT, &[RESTART_INTERVAL; 3], wait).recoveries;
             timed(&mut cluster.muster(&["delete", &job]));
 
             let bin = programs_beside(&stepped(&folder, RANK_COUNT, 0).torch);
@@ -230,7 +259,7 @@ impl Disturbed {
         let delays: &[_] = if is_measurement() { &delays } else { &[Duration::ZERO] };
         stepped(folder, ranks, 0);
         let started = Instant::now();
-        let Kills { times, recoveries } = kills(folder, ranks, delays);
+        let Kills { times, recoveries } = kills(folder, ranks, delays, || ());
         let elapsed = started.elapsed().as_secs_f64();
 
         let first_steps = measured(folder, "first");
@@ -257,7 +286,8 @@ fn goodput(cluster: &Cluster, name: &str, ranks: usize, variables: &[(&str, &str
 
     let folder = submit(cluster, name, &options, &trainer_script());
     let ours = Disturbed::measure(&folder, ranks, step_seconds);
-    let our_saves = pauses(&folder);
+    // Only the large state has pauses to compare, and a test run may end before its second step.
+    let our_saves = dcp.map(|_| pauses(&folder)).filter(|pauses| !pauses.is_empty());
     timed(&mut cluster.muster(&["delete", "--force", name]));
 
     let optimum = (2.0 * own_saves.median() * GOODPUT_INTERVAL.as_secs_f64()).sqrt();
@@ -281,7 +311,7 @@ fn goodput(cluster: &Cluster, name: &str, ranks: usize, variables: &[(&str, &str
         "torchrun",
         &theirs.launches,
     );
-    if dcp.is_some() && !our_saves.is_empty() {
+    if let Some(our_saves) = our_saves {
         let what = format!("pause for a save, {name}");
         compare(&what, &our_saves, "the Trainer's save", &own_saves);
         compare(&what, &our_saves, "dcp.async_save", &samples(measured(bare.path(), "dcp")));

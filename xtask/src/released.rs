@@ -18,8 +18,8 @@ use crate::suite::{self, Results, Run, Selection, Tier};
 /// The latest release, whose data, commands and members must keep working.
 pub(crate) const RELEASED_COMMIT: &str = "0dc29627";
 /// The Python that the release was written for. The scripts of its cluster tests assume that
-/// loaders fork their workers, and some of their packages have no build for a current Python. Its
-/// standbys fail in a Python that was built for an old glibc, such as conda's.
+/// loaders fork their workers, and some of their packages have no build for a current Python. The
+/// release's standbys fail in a Python that was built for an old glibc, such as conda's.
 const RELEASED_PYTHON: &str = "/usr/bin/python3.11";
 const PROGRAM_TREE: &str = "target/released/program";
 /// Outside the checkout, so that a new checkout does not compile the dependencies again.
