@@ -286,7 +286,7 @@ fn goodput(cluster: &Cluster, name: &str, ranks: usize, variables: &[(&str, &str
 
     let folder = submit(cluster, name, &options, &trainer_script());
     let ours = Disturbed::measure(&folder, ranks, step_seconds);
-    // Only the large state has pauses to compare, and a test run may end before its second step.
+    // Only the large state has pauses to compare. A test run, which may have no gaps, skips it.
     let our_saves = dcp.map(|_| pauses(&folder)).filter(|pauses| !pauses.is_empty());
     timed(&mut cluster.muster(&["delete", "--force", name]));
 
