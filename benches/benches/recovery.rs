@@ -30,7 +30,7 @@ const GOODPUT_INTERVAL: Duration = Duration::from_secs(60);
 /// phase between two saves.
 const SECONDS_BETWEEN_KILLS: [u64; 10] = [60, 35, 80, 50, 70, 45, 90, 30, 65, 75];
 const PAUSE_PER_USUAL_GAP: f64 = 10.0;
-/// A standby is given up after five minutes of imports.
+/// How long to wait for the standbys. The shim gives one up after five minutes of imports.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(330);
 const STANDBY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The first start may have to build the environment.
@@ -286,7 +286,7 @@ fn goodput(cluster: &Cluster, name: &str, ranks: usize, variables: &[(&str, &str
 
     let folder = submit(cluster, name, &options, &trainer_script());
     let ours = Disturbed::measure(&folder, ranks, step_seconds);
-    // Only the large state has pauses to compare. A test run, which may have no gaps, skips it.
+    // Only the large state has pauses to compare. A test run of the small one may have no gaps.
     let our_saves = dcp.map(|_| pauses(&folder)).filter(|pauses| !pauses.is_empty());
     timed(&mut cluster.muster(&["delete", "--force", name]));
 
