@@ -317,7 +317,7 @@ pub enum DataRefusal {
     #[error(
         "node {node} has its own files under that name; add a node, save what you need and delete \
          one of the two, or uncordon the source and first move those files to it with `muster disk \
-         move --node {node}`"
+         move DATA --node {node} --to SOURCE -n NAMESPACE`"
     )]
     Occupied { node: String },
 }

@@ -236,8 +236,9 @@ pub(super) async fn copy_one(
         (Source::Local, Some(to)) => upload(global, Path::new(argument), &to).await?,
         (Source::Local, None) => {
             return Err(Failure::usage(format!(
-                "neither {argument:?} nor {destination:?} names a notebook or a job; write \
-                 NAME:PATH, or JOB/RANK:PATH"
+                "both {argument:?} and {destination:?} are paths of this machine; write NAME:PATH \
+                 for a notebook or a job, JOB/RANK:PATH for a replica, or pvc://CLAIM/PATH to copy \
+                 from a volume"
             )));
         }
     };
