@@ -20,6 +20,7 @@ _LIGHTNING_DEVICES = "trainer.connectors.accelerator_connector"
 ATTACHMENTS = {
     "shutil": "kernel_cache",
     "torch": "observer.hooks",
+    "torch.distributed.elastic.rendezvous.dynamic_rendezvous": "node_order",
     "torch.distributed.rendezvous": "own_store",
     "transformers.trainer_callback": "observer.trainer",
     f"lightning.pytorch.{_LIGHTNING_LOGGING}": "observer.lightning",

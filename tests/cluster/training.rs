@@ -71,6 +71,20 @@ fn torchrun_finds_its_rendezvous_through_muster() {
 }
 
 #[test]
+#[ignore = "verify: needs torch"]
+fn torchruns_node_ranks_follow_the_replicas_and_not_their_addresses() {
+    let instance = Instance::up();
+    let script = "torchrun --local-addr 127.0.0.$((9 - RANK)) --nproc-per-node 1 --no-python \
+                  sh -c 'echo node rank $GROUP_RANK'";
+    let job = torch_job("order", 2, &["sh", "-c", script]);
+    let outcome = instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]).ok();
+    for (rank, replica) in ["master-0", "worker-0", "worker-1"].into_iter().enumerate() {
+        let line = format!("[{replica}] node rank {rank}\n");
+        assert!(outcome.stdout.contains(&line), "{line} is missing: {outcome:#?}");
+    }
+}
+
+#[test]
 #[ignore = "long: a further job with torch"]
 fn muster_can_be_the_launcher_of_several_processes_per_replica() {
     let instance = Instance::up();

@@ -100,6 +100,7 @@ def evaluating_trainer(folder):
 
 
 def objects_of_torch():
+    from torch.distributed.elastic.rendezvous import dynamic_rendezvous
     from torch.distributed.fsdp import FullyShardedDataParallel
     from torch.distributed.optim import _apply_optimizer_in_backward
     from torch.distributed.tensor import DeviceMesh, distribute_tensor
@@ -110,7 +111,10 @@ def objects_of_torch():
     parameter = torch.nn.Parameter(torch.zeros(1))
     _apply_optimizer_in_backward(torch.optim.SGD, [parameter], {"lr": 1})
     scheduler = torch.optim.lr_scheduler.StepLR(torch.optim.SGD([torch.zeros(1)], lr=1), 1)
+    executor = dynamic_rendezvous._DistributedRendezvousOpExecutor(None, None, None)
     return {
+        "dynamic_rendezvous": dynamic_rendezvous,
+        "rendezvous_executor": executor,
         "chained_scheduler": torch.optim.lr_scheduler.ChainedScheduler([scheduler]),
         "compiled_model": torch.compile(trainings.network(), backend="eager"),
         "parallel_model": trainings.with_torch(),
