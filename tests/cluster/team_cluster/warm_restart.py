@@ -23,7 +23,7 @@ wandb.Html("<p>text</p>")
 torch.distributed.init_process_group("gloo")
 torch.distributed.all_reduce(torch.ones(1))
 place = f"{socket.gethostname()} {os.getpid()}"
-sys.stdout.write(f"started: {place} warm={is_warm} {modules}\n")
+sys.stdout.write(f"started: {place} warm={is_warm} {modules} {os.environ['RANK']}\n")
 while True:
     heartbeat.touch()
     torch.distributed.all_reduce(torch.ones(1))

@@ -16,6 +16,7 @@ struct Start {
     pid: String,
     is_warm: bool,
     modules: String,
+    rank: String,
 }
 
 /// Waits until both ranks of a generation have started.
@@ -27,7 +28,13 @@ fn starts(cluster: &TeamCluster, generation: u32) -> Vec<Start> {
         let starts = lines.map(|line| {
             let words: Vec<&str> = line.split(' ').collect();
             let is_warm = words[2] == "warm=True";
-            Start { node: words[0].into(), pid: words[1].into(), is_warm, modules: words[3].into() }
+            Start {
+                node: words[0].into(),
+                pid: words[1].into(),
+                is_warm,
+                modules: words[3].into(),
+                rank: words[4].into(),
+            }
         });
         let starts: Vec<Start> = starts.collect();
         assert_ne!(job["phase"], "Failed", "{log}");
@@ -65,7 +72,7 @@ fn check_warm_restart(command: &str) {
     for start in restarted {
         assert!(start.is_warm, "{start:?}\n{}", run(&cluster, "describe train").stdout);
         // Only the first replica has the hooks that record settings.
-        let before = cold.iter().find(|before| before.node == start.node).unwrap();
+        let before = cold.iter().find(|before| before.rank == start.rank).unwrap();
         assert_eq!(start.modules, before.modules);
     }
 }
