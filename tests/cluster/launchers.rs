@@ -87,14 +87,17 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Whether an ancestor of a process holds a pidfd of it.
+/// Whether the shim of a process holds a pidfd of it. A launcher such as uv holds one earlier.
 pub(crate) fn is_watched(pid: i32) -> bool {
     let wanted = format!("\nPid:\t{pid}\n");
     let parent = |pid: &i32| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         status.lines().find_map(|line| line.strip_prefix("PPid:\t"))?.parse().ok()
     };
-    std::iter::successors(Some(pid), parent).any(|ancestor| {
+    let is_shim = |pid: &i32| {
+        fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.starts_with(b"muster\0shim\0"))
+    };
+    std::iter::successors(Some(pid), parent).filter(is_shim).any(|ancestor| {
         let descriptors = fs::read_dir(format!("/proc/{ancestor}/fdinfo")).into_iter().flatten();
         descriptors
             .flatten()
