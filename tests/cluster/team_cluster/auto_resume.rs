@@ -5,6 +5,8 @@ use std::process::Command;
 use muster_tests::{Instance, Outcome, TeamCluster, environment_with, script_path};
 
 const SCRIPT: &str = "unmodified.py";
+/// Three ranks round differently unless DDP sums their gradients in the same order as before.
+const KILLED_JOB_RANKS: &str = "3";
 
 fn results(output: &str) -> Vec<&str> {
     output.lines().filter_map(|line| Some(line.split_once("result {")?.1)).collect()
@@ -28,39 +30,53 @@ fn run_line(options: &str, arguments: &str) -> String {
     )
 }
 
-/// Three ranks round differently unless DDP sums their gradients in the same order as before.
-fn check_kills(framework: &str, options: &str, faults: &str, resumed_steps: &[u32]) {
-    let expected = reference(framework, "3");
+/// Runs a job for each list of faults, and checks its results and the steps at which it resumes.
+///
+/// After two kills, Muster also saves periodically, despite `MUSTER_CHECKPOINT_EVERY`. The third
+/// fault must therefore be `end`, whose checkpoint does not depend on timing.
+fn check_kills(framework: &str, options: &str, jobs: &[(&str, &[u32])]) {
+    let expected = reference(framework, KILLED_JOB_RANKS);
+    for (faults, resumed_steps) in jobs {
+        let outcome = run_with_faults(framework, options, faults);
+
+        assert_eq!(results(&outcome.stdout), results(&expected), "{outcome:#?}");
+        let output = format!("{}{}", outcome.stdout, outcome.stderr);
+        let texts = output.split("continues after step ").skip(1);
+        let resumed: Vec<u32> =
+            texts.map(|text| text.split_whitespace().next().unwrap().parse().unwrap()).collect();
+        assert_eq!(resumed, *resumed_steps, "{outcome:#?}");
+    }
+}
+
+fn run_with_faults(framework: &str, options: &str, faults: &str) -> Outcome {
     let instance = Instance::up();
     let folder = tempfile::tempdir().unwrap();
     std::fs::copy(script_path(SCRIPT), folder.path().join(SCRIPT)).unwrap();
 
-    // Only the script's own saves lead to checkpoints, so that their steps are known.
-    let options = format!("--nproc-per-node 3 --env MUSTER_CHECKPOINT_EVERY=3600 {options}");
+    // The long interval prevents periodic checkpoints, whose steps would depend on timing.
+    let options =
+        format!("--nproc-per-node {KILLED_JOB_RANKS} --env MUSTER_CHECKPOINT_EVERY=3600 {options}");
     let line = run_line(options.trim(), &format!("{framework} {faults}"));
     let mut run = instance.command(&line.split(' ').collect::<Vec<_>>());
-    let outcome = Outcome::of(run.current_dir(&folder).output().unwrap()).ok();
-
-    assert_eq!(results(&outcome.stdout), results(&expected), "{outcome:#?}");
-    let output = format!("{}{}", outcome.stdout, outcome.stderr);
-    let texts = output.split("continues after step ").skip(1);
-    let resumed: Vec<u32> =
-        texts.map(|text| text.split_whitespace().next().unwrap().parse().unwrap()).collect();
-    assert_eq!(resumed, resumed_steps, "{outcome:#?}");
+    Outcome::of(run.current_dir(&folder).output().unwrap()).ok()
 }
 
 #[test]
 #[ignore = "verify: installs PyTorch and the libraries around it"]
 fn two_folds_of_a_trainer_end_as_without_kills() {
-    let faults = "1:save:8 1:signal:11 1:commit:16 2:step:15 2:end:0";
-    check_kills("transformers", "", faults, &[4, 11, 12, 20, 12, 20, 20]);
+    let jobs: [(_, &[_]); _] = [
+        ("1:save:8 1:signal:11", &[4, 11]),
+        ("1:commit:16 2:step:15 2:end:0", &[12, 20, 12, 20, 20]),
+    ];
+    check_kills("transformers", "", &jobs);
 }
 
 #[test]
 #[ignore = "verify: installs PyTorch and the libraries around it"]
 fn two_folds_of_lightning_end_as_without_kills_although_the_first_is_skipped() {
-    let faults = "1:save:10 1:signal:16 1:commit:24 2:step:15 2:end:0";
-    check_kills("pytorch_lightning", "--env SKIP=1", faults, &[4, 16, 16, 10, 24]);
+    let jobs: [(_, &[_]); _] =
+        [("1:save:10 1:signal:16", &[4, 16]), ("1:commit:24 2:step:15 2:end:0", &[10, 10, 24])];
+    check_kills("pytorch_lightning", "--env SKIP=1", &jobs);
 }
 
 #[test]
