@@ -53,7 +53,7 @@ fn run_with_faults(framework: &str, options: &str, faults: &str) -> Outcome {
     let folder = tempfile::tempdir().unwrap();
     std::fs::copy(script_path(SCRIPT), folder.path().join(SCRIPT)).unwrap();
 
-    // The long interval prevents periodic checkpoints, whose steps would depend on timing.
+    // Until the second failure, the long interval prevents periodic checkpoints.
     let options =
         format!("--nproc-per-node {KILLED_JOB_RANKS} --env MUSTER_CHECKPOINT_EVERY=3600 {options}");
     let line = run_line(options.trim(), &format!("{framework} {faults}"));
