@@ -6,7 +6,7 @@ use super::browser::publish;
 use super::results_table::{sign_in, wait_for_rows};
 use super::run;
 
-const PACKAGES: &str = "numpy==2.0.2";
+const PACKAGES: &str = "numpy==2.6.0";
 const TRAINING: &str = "
 import argparse, os, sys, numpy
 from model import STEPS
@@ -65,7 +65,7 @@ fn the_first_of_three_runs_is_repeated_bit_for_bit_and_compared() {
     assert!(!repeated.stderr.contains("not recorded"), "{repeated:#?}");
     let same = run(&cluster, "diff train@1 train-repeat");
     assert_eq!(same.stdout, "No recorded value differs.\n\nThe recorded code is the same.\n");
-    assert!(run(&cluster, "diff train@1 train -o wide").stdout.contains("2.0.2"));
+    assert!(run(&cluster, "diff train@1 train -o wide").stdout.contains("2.6.0"));
 
     let tab = sign_in(&browser, &cluster);
     tab.go("/jobs");
