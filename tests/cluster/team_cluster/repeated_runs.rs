@@ -6,7 +6,8 @@ use super::browser::publish;
 use super::results_table::{sign_in, wait_for_rows};
 use super::run;
 
-const PACKAGES: &str = "numpy==2.6.0";
+/// Older than the default version, so that a lost pin is noticed.
+const PACKAGES: &str = "numpy==2.5.5";
 const TRAINING: &str = "
 import argparse, os, sys, numpy
 from model import STEPS
@@ -65,7 +66,7 @@ fn the_first_of_three_runs_is_repeated_bit_for_bit_and_compared() {
     assert!(!repeated.stderr.contains("not recorded"), "{repeated:#?}");
     let same = run(&cluster, "diff train@1 train-repeat");
     assert_eq!(same.stdout, "No recorded value differs.\n\nThe recorded code is the same.\n");
-    assert!(run(&cluster, "diff train@1 train -o wide").stdout.contains("2.6.0"));
+    assert!(run(&cluster, "diff train@1 train -o wide").stdout.contains("2.5.5"));
 
     let tab = sign_in(&browser, &cluster);
     tab.go("/jobs");
