@@ -275,7 +275,7 @@ fn two_jobs_share_their_nodes_and_not_their_heads() {
 
     run(&cluster, "exec first-head-0 -- touch /tmp/go");
     let first = cluster.wait_for_phase("first", "Succeeded");
-    assert_eq!(first["generation"], 1);
+    assert_eq!(first["generation"], 1, "{}", run(&cluster, "logs first --generation 1").stdout);
 }
 
 #[test]
