@@ -63,5 +63,5 @@ pub use process::{command_line, resident_bytes, restore_priority_of_children};
 pub use random::SeededRng;
 pub use skip::{SkipCause, has_programs, record_skip};
 pub use slurm::SlurmSite;
-pub use team_cluster::{TeamCluster, environment_of, environment_with};
+pub use team_cluster::{TeamCluster, build_environment, environment_of, environment_with};
 pub use wait::{default_timeout, until, until_message, until_within};

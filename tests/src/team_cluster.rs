@@ -277,7 +277,7 @@ pub fn environment_of(image: &str) -> PathBuf {
 
 /// Builds an environment on the host, unless it is cached, and returns its directory. `arguments`
 /// are those of `muster env build`.
-fn build_environment(arguments: &[&str]) -> PathBuf {
+pub fn build_environment(arguments: &[&str]) -> PathBuf {
     let data = tempfile::tempdir().expect("a temporary directory");
     let mut build = muster();
     build.args(["env", "build"]).args(arguments);

@@ -1,8 +1,9 @@
 //! RayJobs, with the real Ray. The network of a team's cluster has no route out.
 
 use std::fs;
+use std::process::Command;
 
-use muster_tests::{Net, TeamCluster, has_programs, until};
+use muster_tests::{Net, TeamCluster, build_environment, has_programs, until};
 use serde_json::{Value, json};
 
 use super::{apply, run};
@@ -19,8 +20,19 @@ fn image_for(packages: &str) -> &'static str {
 
 fn cluster_with(packages: &str) -> Option<TeamCluster> {
     let cluster = TeamCluster::up_with_image(image_for(packages), packages, &["--capacity=cpu=4"])?;
+    compile_bytecode(packages);
     cluster.write("actors.py", include_str!("ray/actors.py"));
     Some(cluster)
+}
+
+/// Compiles an environment's modules. Otherwise Ray's agent compiles its imports at every start,
+/// and may miss Ray's fixed limit of 15 seconds.
+fn compile_bytecode(packages: &str) {
+    let environment = build_environment(&[image_for(packages), "--packages", packages]);
+    let mut compile = Command::new(environment.join("bin/python"));
+    compile.args(["-m", "compileall", "-q", "-j0"]).arg(environment.join("lib"));
+    let output = compile.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
 }
 
 /// Returns the arguments that run a driver on two nodes with one CPU each.
