@@ -8,7 +8,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -18,9 +18,9 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 data:
-  kubeflow_trainer_version: muster-0.7.0
+  kubeflow_trainer_version: muster-0.8.0
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -29,7 +29,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 rules:
   - apiGroups: [kubeflow.org]
     resources: [jaxjobs]
@@ -143,7 +143,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 rules:
   - apiGroups: [""]
     resources: [nodes]
@@ -159,7 +159,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.kubeflow.org/aggregate-to-kubeflow-edit: "true"
 rules:
@@ -195,7 +195,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
     rbac.authorization.k8s.io/aggregate-to-view: "true"
     rbac.authorization.kubeflow.org/aggregate-to-kubeflow-view: "true"
 rules:
@@ -231,7 +231,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 rules:
   - apiGroups: [trainer.kubeflow.org]
     resources: [clustertrainingruntimes]
@@ -248,7 +248,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -265,7 +265,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -282,7 +282,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -297,7 +297,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -315,7 +315,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -333,7 +333,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   replicas: 1
   selector:
@@ -345,7 +345,7 @@ spec:
       labels:
         app.kubernetes.io/name: muster-operator
         app.kubernetes.io/instance: muster-operator
-        app.kubernetes.io/version: "0.7.0"
+        app.kubernetes.io/version: "0.8.0"
       annotations:
         prometheus.io/port: "8080"
         prometheus.io/scrape: "true"
@@ -359,11 +359,11 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: "muster-operator:0.7.0"
+          image: "muster-operator:0.8.0"
           imagePullPolicy: IfNotPresent
           env:
             - name: SIDECAR_IMAGE
-              value: "muster-operator:0.7.0"
+              value: "muster-operator:0.8.0"
           args:
             - --metrics-bind-address=:8080
             - --health-probe-bind-address=:8081
@@ -404,7 +404,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -474,7 +474,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -547,7 +547,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -617,7 +617,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -687,7 +687,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -761,7 +761,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -831,7 +831,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -879,7 +879,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -952,7 +952,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   policyName: muster-operator-jaxjob
   validationActions: [Deny]
@@ -964,7 +964,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   policyName: muster-operator-mpijob
   validationActions: [Deny]
@@ -976,7 +976,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   policyName: muster-operator-mxjob
   validationActions: [Deny]
@@ -988,7 +988,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   policyName: muster-operator-paddlejob
   validationActions: [Deny]
@@ -1000,7 +1000,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   policyName: muster-operator-pytorchjob
   validationActions: [Deny]
@@ -1012,7 +1012,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   policyName: muster-operator-tfjob
   validationActions: [Deny]
@@ -1024,7 +1024,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   policyName: muster-operator-trainjob
   validationActions: [Deny]
@@ -1036,7 +1036,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.7.0"
+    app.kubernetes.io/version: "0.8.0"
 spec:
   policyName: muster-operator-xgboostjob
   validationActions: [Deny]

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub struct Level(u32);
 
 /// The major and minor version that introduced each level, indexed by level.
-const VERSIONS: [(u32, u32); 7] = [(0, 1), (0, 2), (0, 3), (0, 4), (0, 5), (0, 6), (0, 7)];
+const VERSIONS: [(u32, u32); 8] = [(0, 1), (0, 2), (0, 3), (0, 4), (0, 5), (0, 6), (0, 7), (0, 8)];
 
 impl Level {
     /// The records of version 0.1.
@@ -38,6 +38,8 @@ impl Level {
     pub const V0_6: Self = Self(5);
     /// The records of version 0.7.
     pub const V0_7: Self = Self(6);
+    /// The records of version 0.8.
+    pub const V0_8: Self = Self(7);
 
     /// The level that a member of this version reads. An unknown newer version reads at least the
     /// newest known level.
@@ -538,7 +540,7 @@ mod tests {
             ("0.5.0", Level::V0_5),
             ("0.6.0", Level::V0_6),
             ("0.7.0", Level::V0_7),
-            ("1.0.0", Level::V0_7),
+            ("1.0.0", Level::V0_8),
         ] {
             assert_eq!(Level::of_version(version), level, "{version}");
         }
