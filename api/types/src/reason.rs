@@ -144,6 +144,11 @@ pub enum Reason {
         #[serde(default)]
         feature: String,
     },
+    /// A member is older than the previous release.
+    MemberOutdated {
+        /// Its version, and how to upgrade it.
+        reason: String,
+    },
     /// Another agent has registered this name.
     NodeNameTaken {
         /// The requested node name.
@@ -195,7 +200,7 @@ impl Reason {
             Self::MemberAddressTaken { .. }
             | Self::TooManyMembers { .. }
             | Self::LastMember { .. } => ErrorCode::INVALID_MEMBER_CHANGE,
-            Self::MembersTooOld { .. } => ErrorCode::MEMBERS_TOO_OLD,
+            Self::MembersTooOld { .. } | Self::MemberOutdated { .. } => ErrorCode::MEMBERS_TOO_OLD,
             Self::TooLarge { .. } => ErrorCode::CHANGE_TOO_LARGE,
             Self::TokenRefused { .. } => ErrorCode::JOIN_TOKEN_REFUSED,
             Self::TokenExists { .. } | Self::ObjectExists { .. } => ErrorCode::ALREADY_EXISTS,
@@ -367,6 +372,7 @@ impl fmt::Display for Reason {
                     remove`"
                 )
             }
+            Self::MemberOutdated { reason } => f.write_str(reason),
             Self::MembersTooOld { needed, feature } => write!(
                 f,
                 "every member of the coordinator needs version {needed} or newer for {feature}; \

@@ -147,8 +147,7 @@ impl GangSpec {
             .is_none_or(|steps| steps.after.is_empty() && steps.rules.awaited.is_empty())
     }
 
-    /// Turns the earlier steps into init containers of every replica, as version 0.3 runs them.
-    /// Later steps stay.
+    /// Turns the earlier steps into init containers of every replica. Later steps stay.
     pub fn flatten_steps(&mut self) {
         let Some(steps) = self.steps.take() else { return };
         let earlier_roles = steps.before.iter().flat_map(|step| &step.gang.roles);

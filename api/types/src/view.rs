@@ -66,9 +66,6 @@ pub struct JobView {
     /// The room that preemptions are freeing for this job.
     pub nomination: Option<Nomination>,
     pub indexes: Indexes,
-    /// Whether all replicas need the same queue and flavors, because a member of the coordinator
-    /// cannot record others.
-    pub shares_admission: bool,
     /// The running time that an admin has allowed the job, whatever the limits of its queue.
     pub granted_time_limit: Option<Millis>,
 }

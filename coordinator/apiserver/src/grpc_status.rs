@@ -93,6 +93,7 @@ fn grpc_code(reason: &Reason) -> Code {
         | Reason::MemberAddressTaken { .. }
         | Reason::TooManyMembers { .. }
         | Reason::LastMember { .. }
+        | Reason::MemberOutdated { .. }
         | Reason::MembersTooOld { .. } => Code::FailedPrecondition,
     }
 }

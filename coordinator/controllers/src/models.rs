@@ -166,7 +166,7 @@ pub fn resolve_model(
                 }
                 StorageUri::JobFile { job: name, path } => {
                     let job = outputs::find_job(scope, name)?;
-                    run = outputs::mounted_run(state, job, name, path)?;
+                    run = outputs::run_path(state, job, name, path)?;
                     outputs::job_file(scope, job, path, run.as_ref())?
                 }
                 StorageUri::Artifact { run, task, output } => {

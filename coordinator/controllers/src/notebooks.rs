@@ -157,7 +157,7 @@ fn may_stray(view: &View<'_>, claim: &str, home: &Node) -> bool {
     let copies: Vec<_> = copies.filter(|copy| copy.phase != DataPhase::Discarded).collect();
     match copies.iter().find(|copy| copy.node == home.name.as_str()) {
         Some(own) => own.role != DataRole::Primary && copies.len() > 1,
-        None => copies.is_empty() || !home.manages_data(),
+        None => copies.is_empty(),
     }
 }
 

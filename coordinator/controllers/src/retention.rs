@@ -8,8 +8,7 @@ use muster_kinds::retention::Retention;
 use muster_kinds::timestamp;
 use muster_model::{Generation, JobId, Millis, NodeId, ObjectKey, Timestamp, Uid};
 use muster_state::{
-    Body, DataKey, Expire, Feature, Job, NodePhase, Object, Owned, Place, State, TimerKey,
-    TimerKind,
+    Body, DataKey, Expire, Job, NodePhase, Object, Owned, Place, State, TimerKey, TimerKind,
 };
 use serde::Deserialize;
 
@@ -35,9 +34,7 @@ pub(crate) struct Pass {
 /// Whether a pass could find anything. This takes constant time.
 pub(crate) fn may_have_work(state: &State) -> bool {
     let tables = state.tables();
-    state.meta().level.supports(Feature::Archive)
-        && (tables.jobs.len() >= RECENT_JOBS + MAX_BATCH
-            || tables.objects.get(&Retention::key()).is_some())
+    tables.jobs.len() >= RECENT_JOBS + MAX_BATCH || tables.objects.get(&Retention::key()).is_some()
 }
 
 /// Remembers which expired jobs have run in copies of their folders, or have other outputs on their

@@ -2,7 +2,7 @@
 
 use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::{EventId, Severity};
-use muster_state::{Feature, Notice, Step};
+use muster_state::{Notice, Step};
 
 use crate::controller::{Outcome, View};
 
@@ -23,7 +23,7 @@ impl View<'_> {
         let mut events = self.state.tables().object_events.range(range);
         let is_reported =
             events.any(|(_, event)| event.uid == self.object.uid && event.message == message);
-        if is_reported || !self.state.meta().level.supports(Feature::ResourceEvents) {
+        if is_reported {
             return Outcome::finished();
         }
 

@@ -15,7 +15,7 @@ use muster_model::curves::JobCurves;
 use muster_model::{
     EnvSource, EnvVar, JobId, JobOrigin, JobPhase, MetaField, Millis, ObjectMeta, Uid,
 };
-use muster_state::{CreateJob, FailJob, Feature, Owned, Step};
+use muster_state::{CreateJob, FailJob, Owned, Step};
 
 use crate::admission::{AdmissionError, admit_job};
 use crate::controller::{Controller, Outcome, View};
@@ -154,8 +154,7 @@ fn job_uid(trial: &Uid) -> Uid {
 /// shows that the job was suspended or resumed.
 fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId) -> Option<Step> {
     let phase = view.state.status(job)?.phase;
-    let is_suspended = phase == JobPhase::Suspended
-        && view.state.meta().level.supports(Feature::ExperimentControls);
+    let is_suspended = phase == JobPhase::Suspended;
     if is_suspended != status.conditions.is_true(ConditionType::Suspended) {
         let change = if is_suspended { status::suspended } else { status::running };
         return Some(change(status, view.now));

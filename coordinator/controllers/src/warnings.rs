@@ -9,8 +9,7 @@ pub(crate) const MAX_WARNINGS: usize = 10;
 
 /// The reasons of the events that call for an action. Failures and waits are in the owner's status
 /// already, and the warnings about a manifest were shown when it was admitted.
-const REASONS: [&str; 5] =
-    ["AgentTooOld", "ClaimCopies", "MixedGpuModels", "PackagesDiffer", "Replica"];
+const REASONS: [&str; 4] = ["ClaimCopies", "MixedGpuModels", "PackagesDiffer", "Replica"];
 
 /// Returns the warnings of a job without the names of their ranks. What replicas reported while a
 /// generation ran is outdated after a restart, unless a later generation repeats it.

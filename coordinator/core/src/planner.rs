@@ -12,7 +12,7 @@ use muster_model::{
     Action, Demand, GangPhase, JobId, Millis, NodeId, Pending, Timestamp, seeded_bug,
 };
 use muster_scheduler::{Cluster, Plan};
-use muster_state::{Feature, ISOLATION_POLICIES, State, TimerKey, TimerKind, ViewInput};
+use muster_state::{ISOLATION_POLICIES, State, TimerKey, TimerKind, ViewInput};
 
 /// How long a new leader gives agents to reconnect before it stops any gang for lack of room.
 const WARM_UP: Millis = Millis(3000);
@@ -57,8 +57,7 @@ impl Planner {
         }
         self.update_cluster(&growing);
         let is_warming_up = now < warm_up_end && self.awaits_sessions();
-        let supports_preemption = state.meta().level.supports(Feature::Scheduling);
-        self.cluster.set_preemption(supports_preemption && !is_warming_up);
+        self.cluster.set_preemption(!is_warming_up);
         let mut plan = self.cluster.plan(now);
         if is_warming_up {
             // The other actions may count on the quota that the gang would give up.
@@ -102,7 +101,7 @@ impl Planner {
             return BTreeMap::new();
         }
         self.update_cluster(&BTreeSet::new());
-        self.cluster.set_preemption(state.meta().level.supports(Feature::Scheduling));
+        self.cluster.set_preemption(true);
         self.cluster.outlook(now)
     }
 
@@ -171,7 +170,7 @@ impl Planner {
             jobs.extend(self.dependents.get(&claim).into_iter().flatten());
         }
 
-        let mut affects_all = previous.meta().level != state.meta().level;
+        let mut affects_all = false;
         let mut has_new_config = false;
         for key in new.objects.changed_since(&old.objects) {
             let json = new.objects.get(key).map(|object| object.json.as_str());

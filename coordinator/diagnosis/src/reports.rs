@@ -6,7 +6,7 @@ use muster_health::ReplicaHealth;
 use muster_model::finding::FindingKind;
 use muster_model::run_summary::PLACEHOLDER_COMMAND;
 use muster_model::{Fence, GangPhase, HOSTFILE, JobId, Millis, NodeId, Rank, ReplicaId, Timestamp};
-use muster_state::{Body, Feature, Job, Judgement, State, Survivor};
+use muster_state::{Body, Job, Judgement, State, Survivor};
 
 use crate::{Gang, Replica, judge};
 
@@ -116,10 +116,7 @@ impl Reports {
         }
         gang.latest.insert(id.rank, (now, health));
         gang.has_new_reports = true;
-        // Until all members can store findings, `hang-after` has no effect either.
-        if state.meta().level.supports(Feature::Findings) {
-            self.noticed.insert(id.job);
-        }
+        self.noticed.insert(id.job);
         warning
     }
 
@@ -276,7 +273,6 @@ impl GangReports {
             has_terminal: commands.any(|command| *command == PLACEHOLDER_COMMAND),
             hang_after: state.hang_after(job),
         });
-        verdict.findings.retain(|finding| state.meta().level.supports_finding(finding.kind));
         // The ranks that seem stuck may be waiting for one that is missing.
         verdict.findings.retain(|finding| is_complete || finding.kind.is_about_result());
 

@@ -11,7 +11,6 @@ use muster_proto::v1::gateways_client::GatewaysClient;
 use muster_proto::v1::gateways_server::Gateways;
 use muster_proto::v1::{BackendLoad, GatewayBytes, LoadReport, LoadReportReply};
 use muster_sessions::PeerConnection;
-use muster_state::Feature;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::debug;
@@ -84,8 +83,7 @@ pub(crate) async fn announce(gateway: &Gateway) -> Result<Infallible, DriverErro
     loop {
         let is_due = states.wait_for(|state| {
             let member = state.member(gateway.member);
-            state.meta().level.supports(Feature::Routes)
-                && member.is_some_and(|member| member.gateway.as_ref() != Some(&gateway.url))
+            member.is_some_and(|member| member.gateway.as_ref() != Some(&gateway.url))
         });
         is_due.await.map(drop).map_err(|_| DriverError::Stopping)?;
         gateway.driver.leader_known().await?;

@@ -10,7 +10,7 @@ use muster_model::observation::Output;
 use muster_model::{JobId, NodeId};
 pub use muster_outputs::in_place::{Custody, Entry};
 use muster_sessions::AgentCalls;
-use muster_state::{Feature, Job, Node, NodePhase, State};
+use muster_state::{Job, NodePhase, State};
 
 /// How long a node may take to examine the files.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,12 +21,10 @@ pub async fn current(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Vec
     if reported.is_empty() || state.ended_run(job).is_none() {
         return reported;
     }
-    let Some((job, id, node)) = reachable_node(state, job) else { return reported };
+    let Some((job, id)) = reachable_node(state, job) else { return reported };
     let Ok(nodes) = agents.node_with_list(state, job, id) else { return reported };
     match tokio::time::timeout(ANSWER_TIMEOUT, nodes.written()).await {
         Ok(Ok(entries)) => entries,
-        // An agent of 0.6 does not know the question.
-        Ok(Err(_)) if !node.supports(Feature::SharedOutputs) => reported,
         Ok(Err(_)) | Err(_) => {
             reported.into_iter().map(|it| Entry { custody: Custody::Unknown, ..it }).collect()
         }
@@ -45,10 +43,9 @@ pub fn as_reported(state: &State, job: JobId) -> Vec<Entry> {
 }
 
 /// Returns a job and the node with its list, if that is in the cluster and can be reached.
-fn reachable_node(state: &State, job: JobId) -> Option<(&Job, NodeId, &Node)> {
+fn reachable_node(state: &State, job: JobId) -> Option<(&Job, NodeId)> {
     let job = state.job(job)?;
     let id = state.node_with_list(job)?;
-    let node =
-        state.node(id).filter(|node| !matches!(node.phase, NodePhase::Unreachable { .. }))?;
-    Some((job, id, node))
+    let is_reachable = !matches!(state.node(id)?.phase, NodePhase::Unreachable { .. });
+    is_reachable.then_some((job, id))
 }

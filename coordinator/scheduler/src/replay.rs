@@ -183,7 +183,6 @@ impl Run<'_> {
             saving: Saving::OnRequest,
             nomination: None,
             indexes: Default::default(),
-            shares_admission: false,
             granted_time_limit: None,
         };
 

@@ -142,8 +142,6 @@ struct Grant<'c> {
 #[derive(Debug, Clone, Copy, Default)]
 struct Served {
     starts: u32,
-    /// The index of the claim.
-    choice: usize,
     /// Whether room is held for the job while others leave.
     awaits_room: bool,
 }
@@ -366,14 +364,11 @@ impl<'c> Round<'c> {
     fn try_job(&mut self, job: &'c Job, waiter: &'c Waiter, turn: &Turn) -> Outcome {
         let mut choices = self.quotas.ranked(&waiter.claims);
         let served = self.served.get(&turn.job).copied();
-        if let Some(Served { choice, .. }) = served {
+        if served.is_some() {
             let claims: Vec<_> = (0..waiter.claims.len())
                 .map(|choice| self.claim_to_charge(job, waiter, choice))
                 .collect();
             choices = self.quotas.ranked(&claims);
-            if job.view.settings.shares_admission {
-                choices.retain(|(other, _)| *other == choice);
-            }
         }
 
         choices.retain(|(choice, _)| self.nodes.could_fit_empty(&waiter.shapes[*choice]));
@@ -448,8 +443,7 @@ impl<'c> Round<'c> {
         let claim = self.claim_to_charge(job, waiter, choice);
         self.push_grant(Grant { job, shape, claim, replicas: by_role(shape, slots), is_start });
         let served = self.served.entry(candidate.id()).or_default();
-        *served =
-            Served { starts: served.starts + u32::from(is_start), choice, awaits_room: !is_start };
+        *served = Served { starts: served.starts + u32::from(is_start), awaits_room: !is_start };
     }
 
     fn push_grant(&mut self, grant: Grant<'c>) {

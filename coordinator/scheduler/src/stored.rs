@@ -38,7 +38,6 @@ pub(crate) struct Settings {
     pub(crate) policy: SchedulingPolicy,
     pub(crate) admission: Option<Admission>,
     service_set: Option<Box<str>>,
-    pub(crate) shares_admission: bool,
     granted_time_limit: Option<Millis>,
 }
 
@@ -71,7 +70,6 @@ impl StoredView {
                 policy,
                 admission,
                 service_set,
-                shares_admission: view.shares_admission,
                 granted_time_limit: view.granted_time_limit,
             }),
             optional: view.optional,
@@ -113,7 +111,6 @@ impl StoredView {
             saving: self.saving,
             nomination: self.nomination.as_deref().cloned(),
             indexes: self.indexes.as_deref().cloned().unwrap_or_default(),
-            shares_admission: self.settings.shares_admission,
             granted_time_limit: self.settings.granted_time_limit,
         }
     }

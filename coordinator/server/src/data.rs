@@ -46,7 +46,7 @@ impl DataContext {
     /// The nodes that can answer questions about their data now.
     pub(crate) fn answering_nodes(&self, state: &State) -> BTreeSet<NodeId> {
         let mut nodes = self.hub.connected();
-        nodes.retain(|id| state.node(*id).is_some_and(muster_state::Node::manages_data));
+        nodes.retain(|id| state.node(*id).is_some());
         nodes
     }
 
@@ -58,7 +58,6 @@ impl DataContext {
             let new = state.tables();
             new.data.changed_since(&old.data).next().is_some()
                 || new.nodes.changed_since(&old.nodes).next().is_some()
-                || state.records_data() != seen.records_data()
         };
         states.wait_for(differs).await.map(|_| ()).or(Err(DriverError::Stopping))
     }
@@ -75,15 +74,11 @@ pub(crate) async fn keep_records(context: DataContext) -> Result<Infallible, Dri
             tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         };
-        if !state.records_data() {
-            context.changed(&state).await?;
-            continue;
-        }
 
         let answering = context.answering_nodes(&state);
         let discards = discards(&state, &answering);
         let ready = state.tables().nodes.iter();
-        let ready = ready.filter(|(_, node)| node.phase.is_ready() && node.manages_data());
+        let ready = ready.filter(|(_, node)| node.phase.is_ready());
         let mut due: BTreeSet<NodeId> = ready
             .map(|(id, _)| *id)
             .filter(|id| state.tables().storages.get(id).is_none() || discards.contains_key(id))

@@ -16,7 +16,7 @@ use std::time::Duration;
 use muster_apiserver::status_of;
 use muster_driver::{Driver, DriverError, Key, KeyDirectory, KeyError, Keyring};
 use muster_sessions::PeerDialer;
-use muster_state::{Body, EncryptionCommand, Feature, KeyId, State};
+use muster_state::{Body, EncryptionCommand, KeyId, State};
 use parking_lot::Mutex;
 use tokio::task::block_in_place;
 use tonic::Status;
@@ -292,9 +292,6 @@ impl KeyKeeper {
     pub(crate) async fn rotate(&self, replaces: Option<KeyId>) -> Result<(), Status> {
         let mut candidate = self.candidate.lock().await;
         let state = self.driver.snapshot().await.map_err(|error| status_of(&error))?;
-        if !state.meta().level.supports(Feature::Encryption) {
-            return Err(status_of(&DriverError::Rejected(Feature::Encryption.refusal())));
-        }
         let encryption = state.encryption();
         if encryption.map(|encryption| &encryption.key) != replaces.as_ref() {
             return Ok(());

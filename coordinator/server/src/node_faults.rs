@@ -8,7 +8,7 @@ use muster_driver::{Driver, DriverError};
 use muster_model::{NodeFault, NodeId, Reason};
 use muster_proto::v1::{answer, question};
 use muster_sessions::AgentCalls;
-use muster_state::{Body, Feature, NodeFaults};
+use muster_state::{Body, NodeFaults};
 use tonic::Status;
 use tracing::warn;
 
@@ -17,12 +17,9 @@ const CLEAR_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Stores a node's faults if they have changed. After an error, the next heartbeat is the retry.
 pub(crate) async fn store(driver: &Driver, node: NodeId, json: &[u8]) {
-    // Agents before 0.4 send none.
     let Ok(faults) = serde_json::from_slice::<Vec<NodeFault>>(json) else { return };
-    let has_changed = driver.read_applied(|state| {
-        state.meta().level.supports(Feature::NodeFaults)
-            && state.node(node).is_some_and(|node| !node.has_faults(&faults))
-    });
+    let has_changed =
+        driver.read_applied(|state| state.node(node).is_some_and(|node| !node.has_faults(&faults)));
     if has_changed
         && let Err(error) = driver.submit(None, Body::NodeFaults(NodeFaults { node, faults })).await
     {
@@ -47,8 +44,8 @@ pub(crate) async fn clear(
     let mut answers = calls.ask_each(questions, CLEAR_TIMEOUT).await;
     let Some(answer::What::Faults(json)) = answers.remove(&node) else {
         return Err(Status::failed_precondition(format!(
-            "the agent of node {name} does not answer, so its faults are not cleared; start it, or \
-             upgrade it to version 0.4, and try again"
+            "the agent of node {name} does not answer, so its faults are not cleared; start it, \
+             and try again"
         )));
     };
     store(driver, node, &json).await;

@@ -48,11 +48,6 @@ fn isolation_policy_key() -> ObjectKey {
     cluster_key(ISOLATION_POLICIES, "cluster")
 }
 
-/// Whether an object maps a user or requires isolation.
-pub(crate) fn is_setting(key: &ObjectKey) -> bool {
-    key.resource == MAPPINGS || key.resource == ISOLATION_POLICIES
-}
-
 /// Whether a job that this user submits now runs as the user's own account.
 pub(crate) fn is_mapped(draft: &Draft<'_>, user: Option<&UserName>) -> bool {
     let key = user.and_then(|user| mapping_key(draft.base, user));

@@ -7,65 +7,30 @@ use muster_model::annotations::AUTO_RESUME;
 use muster_model::{JobId, Severity};
 
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::messages;
-use crate::record::{Job, Node};
+use crate::record::Job;
 use crate::state::State;
 
 const UNUSED_REASON: &str = "NotAutoResumed";
 
-fn is_asked(job: &Job) -> bool {
-    job.gang.auto_resumes() == Ok(true)
-}
-
-fn is_too_old(node: &&Node) -> bool {
-    !node.supports(Feature::AutoResume)
+impl Job {
+    /// Whether the job's processes get auto-resume.
+    pub(crate) fn auto_resumes(&self) -> bool {
+        self.gang.auto_resumes() == Ok(true)
+    }
 }
 
 impl State {
-    /// Whether a job's processes get auto-resume. Either all do or none, because those that join
-    /// wait for the others.
-    pub(crate) fn auto_resumes(&self, job: &Job) -> bool {
-        is_asked(job) && self.meta().level.supports(Feature::AutoResume) && {
-            let mut nodes = self.replicas_of(job.id).filter_map(|(_, it)| self.node(it.node));
-            !nodes.any(|node| is_too_old(&node))
-        }
-    }
-
     /// Whether a job has auto-resume, and has neither used it nor been told so.
     pub fn awaits_auto_resume(&self, job: JobId) -> bool {
         self.tables().trainings.get(&job).is_none()
-            && self.job(job).is_some_and(|job| self.auto_resumes(job))
+            && self.job(job).is_some_and(Job::auto_resumes)
             && self.events_of(job).all(|event| event.reason.0 != UNUSED_REASON)
     }
 }
 
 fn setting(draft: &Draft<'_>, job: JobId) -> &'static str {
     messages::origin(draft, job).choose(AUTO_RESUME, "--auto-resume")
-}
-
-/// Called when a generation's processes start.
-pub(crate) fn warn_of_old_versions(draft: &mut Draft<'_>, job: JobId) {
-    let record = draft.expect_job(job);
-    let mut roles = record.gang.roles.iter();
-    let has_patterns = roles.any(|role| role.restart_arguments_with_patterns().is_some());
-    let setting = if is_asked(record) {
-        draft.supports_or_warn(job, Feature::AutoResume);
-        setting(draft, job)
-    } else if has_patterns {
-        "{newest:PATTERN}"
-    } else {
-        return;
-    };
-
-    let replicas = draft.replica_ids(job).into_iter().filter_map(|id| draft.replica(id));
-    let old = replicas.filter_map(|replica| draft.node(replica.node)).find(is_too_old);
-    if let Some(Node { name, version, .. }) = old {
-        let message = format!(
-            "{setting} has no effect: the agent of {name} has version {version}, and needs 0.6."
-        );
-        draft.event(job, Severity::Warning, "AgentTooOld".into(), message);
-    }
 }
 
 /// Called when a job's program has shown steps, or has succeeded.
@@ -86,7 +51,7 @@ pub(crate) fn warn_if_unused(draft: &mut Draft<'_>, job: JobId) {
 
 /// Says what a restart has cost, unless auto-resume is no remedy. `reached` is the last report.
 pub(crate) fn report_lost_steps(draft: &mut Draft<'_>, job: JobId, reached: u64, first: u64) {
-    let could_ask = draft.base.job(job).is_some_and(|job| !is_asked(job));
+    let could_ask = draft.base.job(job).is_some_and(|job| !job.auto_resumes());
     if could_ask && draft.base.has_barriers(job) && draft.training(job).is_none() {
         let message = format!(
             "The restart has cost at least {} steps: the training had reached step {reached}, and \

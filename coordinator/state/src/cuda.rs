@@ -7,7 +7,6 @@
 use muster_model::{CudaNeed, CudaVersion, JobId, ReplicaId, RoleSpec};
 
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle::{self, faults::edit_health};
 use crate::record::{Gang, Node};
 
@@ -57,7 +56,7 @@ pub(crate) fn prefer(draft: &mut Draft<'_>, id: ReplicaId, major: u32) {
         Some(CudaNeed::Preferred(known)) => major < known,
         Some(CudaNeed::Required(_)) => false,
     };
-    if uses_gpus && is_news && draft.supports(Feature::CudaNeeds) {
+    if uses_gpus && is_news {
         edit_health(draft, id.job, |health| health.cuda = Some(CudaNeed::Preferred(major)));
     }
 }
@@ -74,7 +73,7 @@ pub(crate) fn try_newer_driver(draft: &mut Draft<'_>, id: ReplicaId, major: u32)
     let need = CudaNeed::Required(major);
     let Some((role, node)) = role_and_node(draft, id) else { return false };
     // Without the label, the gang would return to this node.
-    if !draft.supports(Feature::CudaNeeds) || !role.uses_gpus() || !node.lacks_cuda(need) {
+    if !role.uses_gpus() || !node.lacks_cuda(need) {
         return false;
     }
     let is_new = draft.expect_gang(id.job).earlier_starts.is_none();

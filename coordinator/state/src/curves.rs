@@ -6,7 +6,6 @@ use muster_model::curves::{Axis, CurveReport, JobCurves};
 use muster_model::{Curves, JobId, ReplicaId};
 
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::state::State;
 
 impl State {
@@ -22,7 +21,7 @@ impl State {
 
 pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &CurveReport) {
     let is_measured = draft.expect_job(id.job).gang.measured_rank() == id.rank;
-    if !is_measured || !draft.supports(Feature::CurveSummaries) {
+    if !is_measured {
         return;
     }
     let Some(replica) = draft.replica(id).cloned() else { return };

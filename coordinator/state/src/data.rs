@@ -22,8 +22,7 @@ pub use self::inventory::{DataUpdate, FoundData, Inventory, RecordsByPlace};
 pub(crate) use self::placement::{apply_to_view, bind_data};
 pub(crate) use self::steps::adopt_claims;
 use crate::codec::{CodecError, KeyCodec};
-use crate::level::Feature;
-use crate::record::{Job, Node};
+use crate::record::Job;
 use crate::state::State;
 
 /// Where data is stored.
@@ -194,19 +193,7 @@ impl DataRecord {
     }
 }
 
-impl Node {
-    /// Whether the node's agent is new enough to list, move and delete data.
-    pub fn manages_data(&self) -> bool {
-        self.supports(Feature::DataRecords)
-    }
-}
-
 impl State {
-    /// Whether every member can store records of data.
-    pub fn records_data(&self) -> bool {
-        self.meta().level.supports(Feature::DataRecords)
-    }
-
     /// Whether a node keeps its claims on a file system that other nodes share.
     pub fn shares_claims(&self, id: NodeId) -> bool {
         let label = self.node(id).and_then(|node| node.label(SHARED_CLAIMS));
@@ -263,9 +250,7 @@ impl State {
             record.phase != DataPhase::Present || record.origins().next().is_some()
         };
         let is_cordoned = self.node(node).is_some_and(|node| node.cordoned.is_some());
-        self.meta().level.supports(Feature::DataDetails)
-            && !job.gang.is_service()
-            && (is_cordoned || record.is_some_and(is_moved))
+        !job.gang.is_service() && (is_cordoned || record.is_some_and(is_moved))
     }
 
     /// Whether these are logs that a move of their job's outputs takes along.

@@ -15,7 +15,6 @@ use muster_model::{
 };
 
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::record::{Job, JobStatus};
 use crate::state::State;
 
@@ -144,14 +143,10 @@ pub(crate) fn notify_dependents(draft: &mut Draft<'_>, job: JobId) {
 /// before.
 ///
 /// # Errors
-/// The job would wait for itself, or a member is too old for its dependencies.
+/// The job would wait for itself.
 pub(crate) fn declare(draft: &mut Draft<'_>, id: JobId, old: &[Dependency]) -> Result<(), Reason> {
     if draft.expect_job(id).gang.scheduling.dependencies == old {
         return Ok(());
-    }
-    let mut dependencies = draft.expect_job(id).gang.scheduling.dependencies.iter();
-    if dependencies.any(|dependency| dependency.object_resource().is_some()) {
-        draft.require(Feature::ObjectDependencies)?;
     }
 
     let known = known_states(old, draft.expect_status(id));

@@ -17,7 +17,6 @@ use muster_model::{
 
 use crate::array::{IndexPhase, IndexStop};
 use crate::contents::contents;
-use crate::level::Feature;
 use crate::record::{Gang, Job, NodePhase, Replica, Survivor, TimerKey, TimerKind};
 use crate::state::State;
 use crate::training::Training;
@@ -152,31 +151,20 @@ impl State {
         gang.stop_grace.is_none().then(|| signal.before.min(MAX_SIGNAL_LEAD))
     }
 
-    /// Whether a job can have checkpoints: every member supports them, and the job's replicas run
-    /// together.
+    /// Whether a job can have checkpoints, which needs replicas that run together.
     pub(crate) fn has_barriers(&self, job: JobId) -> bool {
         let runs_together = |job: &Job| job.gang.parallelism.is_none() || job.gang.size() == 1;
-        self.meta().level.supports(Feature::Checkpoints) && self.job(job).is_some_and(runs_together)
+        self.job(job).is_some_and(runs_together)
     }
 
     pub(crate) fn training_order(&self, job: JobId) -> Option<TrainingOrder> {
         let training = self.tables().trainings.get(&job);
         self.has_barriers(job).then(|| {
-            let mut order = self.order_of_training(training);
+            let mut order = Training::order_of(training);
             // The backup may be older than the job's first report.
             order.must_search |= training.is_none() && self.can_search_checkpoints(job);
             order
         })
-    }
-
-    pub(crate) fn order_of_training(&self, training: Option<&Training>) -> TrainingOrder {
-        let is_extended = self.meta().level.supports(Feature::ExtendedCheckpoints);
-        let current = self
-            .meta()
-            .level
-            .supports(Feature::TrainingSequences)
-            .then(|| training.map_or_else(|| Training::default().current(), Training::current));
-        TrainingOrder { is_extended, current, ..training.map(Training::order).unwrap_or_default() }
     }
 
     /// Returns a node's orders except `Clear`, sorted by replica. This is complete, because an
@@ -337,14 +325,10 @@ impl State {
     /// Returns how the store of a gang checks its clients. The key is added by the leader's
     /// sessions, because it is not part of the state.
     fn store_access(&self, job: JobId) -> StoreAccess {
-        let mut access = StoreAccess {
-            is_enforced: self.meta().level.supports(Feature::StoreKeys),
-            ..StoreAccess::default()
-        };
+        let mut access = StoreAccess { is_enforced: true, ..StoreAccess::default() };
         let ranks = ReplicaId { job, rank: Rank(0) }..=ReplicaId { job, rank: Rank(u32::MAX) };
         for (id, replica) in self.tables().replicas.range(ranks) {
             let Some(node) = self.node(replica.node) else { continue };
-            access.is_enforced &= node.supports(Feature::StoreKeys);
             if replica.adopted_fence.is_some() {
                 access.survivors.insert(id.rank.0, node.address.clone());
             }
@@ -447,6 +431,7 @@ impl State {
                 .filter(|address| !address.is_empty()),
             shared_gpu: replica.shared_gpu,
             only_node: self.tables().nodes.iter().nth(1).is_none(),
+            has_failed: self.status(id.job).is_some_and(|status| !status.failures.is_empty()),
             claims: self.claims_on(job, replica),
             downloads: self.download_order(job, &role.pod, replica.node),
             submit_dir: job.submit_dir.clone(),

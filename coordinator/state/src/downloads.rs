@@ -12,7 +12,6 @@ use muster_model::{
 use serde::{Deserialize, Serialize};
 
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::own_checkpoints::takes_turns;
 use crate::record::{Gang, Job};
@@ -73,8 +72,6 @@ pub(crate) fn next_mode(draft: &Draft<'_>, id: JobId, gang: &Gang) -> DownloadMo
         let reads_claim = pod.claims().keys().any(|claim| !pod.may_write_claim(claim));
         (!pod.is_service() || pod.is_notebook()) && (reads_claim || pod.models().next().is_some())
     };
-    let knows_modes =
-        |node: NodeId| draft.node(node).is_some_and(|it| it.supports(Feature::Downloads));
     // A restart must not lose its place, and a preemptor would need victims a second time.
     let may_release = roles.iter().any(|role| may_download(&role.pod))
         && roles.iter().any(RoleSpec::uses_gpus)
@@ -82,9 +79,7 @@ pub(crate) fn next_mode(draft: &Draft<'_>, id: JobId, gang: &Gang) -> DownloadMo
         && gang.nomination.is_none()
         && gang.downloads.prepared_nodes.is_empty()
         && job.gang.scheduling.array.is_none()
-        && !takes_turns(job)
-        && draft.supports(Feature::Downloads)
-        && nodes_of(draft, id).into_iter().all(knows_modes);
+        && !takes_turns(job);
     if may_release { DownloadMode::MayRelease } else { DownloadMode::Hold }
 }
 
@@ -125,9 +120,6 @@ pub(crate) fn pin(
     found: &DownloadPins,
 ) -> Option<ReplicaPhase> {
     let node = draft.replica(id).filter(|replica| replica.phase == ReplicaPhase::Assigned)?.node;
-    if !draft.supports(Feature::Downloads) {
-        return None;
-    }
     let mut pins = draft.expect_gang(id.job).downloads.pins.clone();
     let pods = draft.expect_job(id.job).gang.roles.iter().map(|role| &role.pod);
     for key in pods.flat_map(PodSpec::models).filter_map(|model| model.pin_key()) {

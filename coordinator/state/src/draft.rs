@@ -17,9 +17,9 @@ use std::sync::Arc;
 use muster_model::curves::JobCurves;
 use muster_model::routes::Routing;
 use muster_model::{
-    Dependency, Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric,
-    NAMESPACE_IDS, Namespace, NodeId, ObjectKey, PersonId, Rank, Reason, ReplicaId, ReplicaPhase,
-    RequestId, Severity, StepOutputs, Timestamp, TokenId, Uid, UserName,
+    Dependency, Event, EventId, EventReason, JobId, JobKey, MemberId, Metric, NAMESPACE_IDS,
+    Namespace, NodeId, ObjectKey, PersonId, Rank, Reason, ReplicaId, ReplicaPhase, RequestId,
+    Severity, StepOutputs, Timestamp, TokenId, Uid,
 };
 
 use crate::accounts::NamespaceAccount;
@@ -273,12 +273,10 @@ impl<'a> Draft<'a> {
         self.meta.last_member = self.meta.last_member.max(id);
     }
 
-    /// Gives a namespace an id that no other has ever had, unless it has one or a member could not
-    /// store it.
+    /// Gives a namespace an id that no other has ever had, unless it has one.
     pub(crate) fn reserve_namespace_account(&mut self, namespace: &Namespace) {
         let id = NAMESPACE_IDS.start + self.meta.namespace_accounts;
         if self.namespace_accounts.get(namespace.to_string()).is_none()
-            && self.supports(Feature::Accounts)
             && NAMESPACE_IDS.contains(&id)
         {
             self.meta.namespace_accounts += 1;
@@ -373,13 +371,8 @@ impl<'a> Draft<'a> {
     }
 
     /// Adds an event to an object, or increments the count of the last event if it is identical.
-    /// Drops the oldest event at the limit. Does nothing until every member supports events of
-    /// objects.
+    /// Drops the oldest event at the limit.
     pub(crate) fn object_event(&mut self, key: &ObjectKey, uid: &Uid, notice: &Notice) {
-        if !self.supports(Feature::ResourceEvents) {
-            return;
-        }
-
         let Notice { severity, reason, message } = notice.clone();
         let range = (key.clone(), EventId(0))..=(key.clone(), EventId(u64::MAX));
         let stored = self.object_events.base.range(range.clone());
@@ -415,48 +408,16 @@ impl<'a> Draft<'a> {
         self.object_events.set((key.clone(), id), Some(event));
     }
 
-    /// Removes the features that some member cannot read from a gang, and returns them. Removes
-    /// nothing before the first member has announced itself, because that member is the only one.
-    pub(crate) fn restrict(&self, gang: &mut GangSpec) -> Vec<Feature> {
-        if self.has_members() { self.meta.level.restrict(gang) } else { Vec::new() }
-    }
-
-    /// Returns the owner to store, which is none until every member can read it.
-    pub(crate) fn storable_owner(&self, owner: Option<&UserName>) -> Option<UserName> {
-        if self.supports(Feature::Usage) || !self.has_members() { owner.cloned() } else { None }
-    }
-
-    fn has_members(&self) -> bool {
-        self.members.values().next().is_some()
-    }
-
     /// Whether every member can read what the feature writes.
+    #[allow(dead_code, reason = "a release may have no feature that needs it")]
     pub(crate) fn supports(&self, feature: Feature) -> bool {
         self.meta.level.supports(feature)
     }
 
     /// Refuses the command unless every member can read what the feature writes.
+    #[allow(dead_code, reason = "a release may have no feature that needs it")]
     pub(crate) fn require(&self, feature: Feature) -> Result<(), Reason> {
         if self.supports(feature) { Ok(()) } else { Err(feature.refusal()) }
-    }
-
-    /// Like [`Self::supports`], and warns the job's owner if the job has to run without the
-    /// feature.
-    pub(crate) fn supports_or_warn(&mut self, job: JobId, feature: Feature) -> bool {
-        let is_supported = self.supports(feature);
-        if !is_supported && self.has_members() {
-            self.warn_unsupported(job, feature);
-        }
-        is_supported
-    }
-
-    /// Records an event that says that the job runs without the feature. Agents repeat their
-    /// reports, so an event that the job already has is neither added nor counted again.
-    pub(crate) fn warn_unsupported(&mut self, job: JobId, feature: Feature) {
-        let message = feature.warning();
-        if self.newest_events(job).iter().all(|event| event.message != message) {
-            self.event(job, Severity::Warning, "Manifest".into(), message);
-        }
     }
 
     /// Raises the feature level to the highest one that all members support.

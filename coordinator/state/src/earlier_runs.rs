@@ -13,7 +13,6 @@ use crate::command::Accepted;
 use crate::data::DataKey;
 use crate::decide::delete_all;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::owners::Owned;
 use crate::record::Job;
 use crate::state::State;
@@ -58,17 +57,12 @@ impl State {
     /// Whether a job can stay when it is replaced. Owners and other controllers know their jobs by
     /// name, and wait for their deletion.
     pub fn can_keep_run(&self, job: &Job) -> bool {
-        self.meta().level.supports(Feature::EarlierRuns)
-            && !job.held
-            && !job.external
-            && self.owners_of(&Owned::Job(job.id)).is_empty()
+        !job.held && !job.external && self.owners_of(&Owned::Job(job.id)).is_empty()
     }
 
     /// Whether a job is being deleted, and a new one may take its name before it is gone.
     pub fn can_yield_name(&self, job: &Job) -> bool {
-        job.deleting.is_some()
-            && self.meta().level.supports(Feature::NameReuse)
-            && self.can_keep_run(job)
+        job.deleting.is_some() && self.can_keep_run(job)
     }
 
     /// Returns the deleted job whose name `job` has taken, while its ranks stop. The two may use
@@ -97,7 +91,6 @@ impl State {
 /// Turns a job that has stopped into an earlier run. To everything that knows the job by its name,
 /// this is a deletion.
 pub(crate) fn keep(draft: &mut Draft<'_>, id: JobId) -> Result<Accepted, Reason> {
-    draft.require(Feature::EarlierRuns)?;
     let stale = |reason| Reason::StalePlan { reason };
     let job = draft.job(id).ok_or_else(|| stale(format!("job {id} is gone")))?.clone();
     if job.key.is_earlier_run() {

@@ -90,7 +90,8 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
                 add_replica_effects(before, *id, new.as_deref(), &mut effects);
             }
             Change::Training(id, Some(new))
-                if before.training_order(*id) != Some(before.order_of_training(Some(new))) =>
+                if before.training_order(*id)
+                    != Some(crate::training::Training::order_of(Some(new))) =>
             {
                 moved_gangs.insert(*id);
             }
@@ -100,11 +101,8 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
                 moved_gangs.insert(*job);
             }
             // A gang may be waiting for an object, such as a ConfigMap or a queue, or for room to
-            // grow. The level decides whether jobs can be preempted.
+            // grow.
             Change::Object(..) | Change::Timer(TimerKey { kind: TimerKind::Resize, .. }, _) => {
-                effects.insert(Effect::Plan);
-            }
-            Change::Meta(_, Some(meta)) if meta.level != before.meta().level => {
                 effects.insert(Effect::Plan);
             }
             _ => {}

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Accepted;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle::{self, array};
 use crate::record::{Failure, Job, JobStatus};
 use crate::state::State;
@@ -161,8 +160,7 @@ impl State {
     /// Whether a judgement may change the state. Others need not be submitted.
     pub fn is_news(&self, judgement: &Judgement) -> bool {
         let records = self.status(judgement.job).into_iter().flat_map(|status| &status.findings);
-        let changes_weights = self.meta().level.supports(Feature::FindingsOfWeights)
-            && records.clone().any(|record| record.differs_about_weights(judgement));
+        let changes_weights = records.clone().any(|record| record.differs_about_weights(judgement));
         let current: Vec<&Finding> = records
             .filter(|record| record.belongs_to(judgement) && record.phase == FindingPhase::Current)
             .map(|record| &record.finding)
@@ -180,23 +178,18 @@ impl State {
 pub(crate) fn decide(draft: &mut Draft<'_>, judgement: &Judgement) -> Accepted {
     let Judgement { job, index, fence, .. } = *judgement;
     let state = draft.base;
-    if state.fence_of(job, index) != Some(fence) || !draft.supports(Feature::Findings) {
+    if state.fence_of(job, index) != Some(fence) {
         return Accepted::Done;
     }
 
     let is_running = state.is_running(job, index);
     let mut records = draft.expect_status(job).findings.clone();
-    let level = state.meta().level;
-    let applies = |kind: &FindingKind| {
-        level.supports_finding(*kind) && (is_running || kind.is_about_result())
-    };
+    let applies = |kind: &FindingKind| is_running || kind.is_about_result();
     for kind in FindingKind::ALL.into_iter().filter(applies) {
         update(draft, &mut records, judgement, kind);
     }
-    if draft.supports(Feature::FindingsOfWeights) {
-        for record in records.iter_mut().filter(|record| record.differs_about_weights(judgement)) {
-            record.is_about_weights = judgement.has_not_finite_weights;
-        }
+    for record in records.iter_mut().filter(|record| record.differs_about_weights(judgement)) {
+        record.is_about_weights = judgement.has_not_finite_weights;
     }
     let status = JobStatus { findings: records, ..draft.expect_status(job).clone() };
     draft.set_status(job, Some(status));
@@ -224,18 +217,10 @@ fn fatal_kinds(job: &Job) -> impl Iterator<Item = FindingKind> {
 fn fails_at(draft: &Draft<'_>, id: JobId, kind: FindingKind) -> bool {
     let job = draft.expect_job(id);
     let phase = draft.expect_status(id).phase;
-    draft.supports(Feature::FailureAtFindings)
-        && !phase.is_final()
+    !phase.is_final()
         && phase != JobPhase::Suspended
         && job.deleting.is_none()
         && fatal_kinds(job).any(|fatal| fatal == kind)
-}
-
-/// Warns if `fail-on` has no effect yet. Called when a generation's processes start.
-pub(crate) fn warn_of_old_members(draft: &mut Draft<'_>, job: JobId) {
-    if fatal_kinds(draft.expect_job(job)).next().is_some() {
-        draft.supports_or_warn(job, Feature::FailureAtFindings);
-    }
 }
 
 /// Begins, ends or replaces the finding of one kind.
@@ -346,12 +331,10 @@ fn restart(draft: &mut Draft<'_>, judgement: &Judgement, limit: Millis) {
 pub(crate) fn warn_unobserved(draft: &mut Draft<'_>, job: JobId) -> Accepted {
     const REASON: &str = "NotObserved";
     if draft.base.is_running(job, None)
-        && draft.supports_or_warn(job, Feature::Findings)
         && draft.base.events_of(job).all(|event| event.reason.0 != REASON)
     {
         let message = "hang-after has no effect so far, because no training has been observed. It \
-            needs a Python process that joins a process group of torch or makes an optimizer step, \
-            on a node with version 0.6 or later.";
+            needs a Python process that joins a process group of torch or makes an optimizer step.";
         draft.event(job, Severity::Warning, REASON.into(), message.to_owned());
     }
     Accepted::Done

@@ -9,7 +9,6 @@ use muster_model::{
 
 use crate::Policy;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::own_checkpoints::takes_turns;
 use crate::record::{Job, Node, NodePhase, Replica};
 use crate::state::State;
@@ -30,10 +29,7 @@ impl State {
         let has_copy =
             |replica: &Replica| job.gang.role(replica.role).pod.options().folder().is_some();
         let own = self.node(replica.node)?;
-        if !has_copy(replica)
-            || !restarts_as_gang(job, replica)
-            || !own.supports(Feature::FolderMerges)
-        {
+        if !has_copy(replica) || !restarts_as_gang(job, replica) {
             return None;
         }
 
@@ -49,18 +45,13 @@ impl State {
         }
 
         let mut checkpoints = self.checkpoints_in_copies(job);
-        // An older agent would merge the module's folders too, and so damage its checkpoints.
-        if checkpoints.is_some() && !nodes.iter().all(|node| node.lists_outputs()) {
-            return None;
-        }
 
         let first = *nodes.first()?;
         let task = if self.earlier_starts(job).is_none() {
             MergeTask::Record
-        } else if let Some(reason) = obstacle(&nodes, has_survivors, Feature::FolderMerges) {
+        } else if let Some(reason) = obstacle(&nodes, has_survivors) {
             // One warning is enough, and the module resumes without a merge.
-            let speaker = nodes.iter().find(|node| node.supports(Feature::FolderMerges))?;
-            let warns = speaker.name == own.name && checkpoints.is_none();
+            let warns = first.name == own.name && checkpoints.is_none();
             if warns { MergeTask::Warn { reason } } else { MergeTask::Record }
         } else if first.name == own.name {
             let members = nodes[1..].iter().copied().map(peer).collect();
@@ -131,10 +122,7 @@ impl State {
         candidates.retain(|id| !gang.contains(id));
 
         let nodes = candidates.into_iter().filter_map(|id| self.node(id));
-        nodes
-            .filter(|node| node.answers_agents() && node.supports(Feature::FolderMerges))
-            .map(peer)
-            .collect()
+        nodes.filter(|node| node.answers_agents()).map(peer).collect()
     }
 }
 
@@ -157,13 +145,10 @@ pub(crate) fn restarts_as_gang(job: &Job, replica: &Replica) -> bool {
     replica.index.is_none() && !job.gang.is_service() && !takes_turns(job)
 }
 
-/// Returns why the nodes of a gang cannot merge their copies, if agents need `feature` for it.
-pub(crate) fn obstacle(nodes: &[&Node], has_survivors: bool, feature: Feature) -> Option<String> {
+/// Returns why the nodes of a gang cannot merge their copies.
+pub(crate) fn obstacle(nodes: &[&Node], has_survivors: bool) -> Option<String> {
     if nodes.len() == 1 {
         return None;
-    }
-    if let Some(node) = nodes.iter().find(|node| !node.supports(feature)) {
-        return Some(format!("the agent of node {} is older than {}", node.name, feature.level()));
     }
     if let Some(node) = nodes.iter().find(|node| node.peer_address.is_empty()) {
         return Some(format!("node {} has no address for other agents", node.name));

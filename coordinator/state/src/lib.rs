@@ -45,7 +45,6 @@ mod messages;
 mod metrics;
 mod model_pins;
 mod mounted_outputs;
-mod node_level;
 mod notifications;
 mod outputs;
 mod own_checkpoints;

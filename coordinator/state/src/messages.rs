@@ -430,7 +430,7 @@ pub(crate) fn restarting(
     let record = draft.expect_job(job);
     if draft.base.may_start_over(record) && !record.inherits_checkpoints() {
         message += " Muster knows no checkpoint, so the program may start from the beginning";
-        if !draft.base.auto_resumes(record) {
+        if !record.auto_resumes() {
             let setting = origin(draft, job).choose(RESTART_ARGS, "--restart-args");
             message += &format!("; if it needs arguments to resume, set {setting}");
         }
@@ -487,7 +487,7 @@ pub(crate) fn last_finite_advice(draft: &Draft<'_>, job: JobId, step: TrainingSt
             format!("repeat the command with `muster run --resume {name}:{LAST_FINITE}`")
         }
     };
-    let rate = if draft.base.auto_resumes(draft.expect_job(job)) {
+    let rate = if draft.expect_job(job).auto_resumes() {
         ""
     } else {
         "A restored optimizer keeps its learning rate. "

@@ -8,7 +8,6 @@
 use muster_model::{JobId, Metric, ReplicaId, Sample, Uid};
 
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::state::State;
 
 /// The number of an extreme that is from an earlier attempt. Reports are numbered from 1.
@@ -37,7 +36,7 @@ pub(crate) fn earlier_key(owner: &Uid) -> Uid {
 pub(crate) fn on_assigned(draft: &mut Draft<'_>, id: ReplicaId) {
     let Some(job) = draft.job(id.job) else { return };
     let is_measured = job.gang.metrics.as_ref().is_some_and(|spec| spec.rank == id.rank);
-    if !is_measured || job.gang.has_outputs() || !draft.supports(Feature::EarlierMetrics) {
+    if !is_measured || job.gang.has_outputs() {
         return;
     }
 
@@ -48,17 +47,8 @@ pub(crate) fn on_assigned(draft: &mut Draft<'_>, id: ReplicaId) {
 }
 
 pub(crate) fn on_reported(draft: &mut Draft<'_>, job: JobId, reported: &[Metric]) {
-    if !draft.supports_or_warn(job, Feature::Metrics) {
-        return;
-    }
-
     let owner = draft.base.metrics_owner(draft.expect_job(job));
     let mut metrics = reported.to_vec();
-    if !draft.supports(Feature::MetricSteps) {
-        for metric in &mut metrics {
-            metric.steps = None;
-        }
-    }
     for earlier in draft.metrics(&earlier_key(&owner)).into_iter().flatten() {
         match metrics.iter_mut().find(|metric| metric.name == earlier.name) {
             Some(metric) => {

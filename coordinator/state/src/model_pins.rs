@@ -7,7 +7,6 @@
 use muster_model::{JobId, ModelPin, ReplicaId, ReplicaPhase};
 
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::owners::Owned;
 
@@ -15,9 +14,6 @@ use crate::owners::Owned;
 /// not.
 pub(crate) fn admit(draft: &mut Draft<'_>, id: ReplicaId, loaded: &[ModelPin]) -> bool {
     let Some(replica) = draft.replica(id) else { return false };
-    if !draft.supports(Feature::ModelPins) {
-        return true;
-    }
     if !matches!(replica.phase, ReplicaPhase::Running { .. }) {
         return false;
     }

@@ -4,7 +4,6 @@ use muster_model::{
     Generation, ModelLocation, OutputsPeer, OutputsSource, PodSpec, Rank, ReplicaId, RunList, Uid,
 };
 
-use crate::level::Feature;
 use crate::record::Job;
 use crate::state::State;
 
@@ -15,12 +14,6 @@ fn may_read(reader: &Job, job: &Job) -> bool {
 }
 
 impl State {
-    /// Whether every node asks the list of a run's outputs before it mounts the run's files.
-    pub fn mounts_use_lists(&self) -> bool {
-        self.meta().level.supports(Feature::SharedOutputs)
-            && self.tables().nodes.iter().all(|(_, node)| node.supports(Feature::SharedOutputs))
-    }
-
     /// Returns the name of the node with a run's list, if other nodes cannot ask it.
     pub fn isolated_node_with_list(&self, job: &Job) -> Option<String> {
         let node = self.node(self.node_with_list(job)?)?;
@@ -73,25 +66,21 @@ impl State {
             return None;
         }
 
-        let mut has_older_agent = false;
         for holder in self.holders_of_outputs(job.id)?.nodes {
             let Some(node) = self.node(holder.node) else {
                 source.removed_nodes += u32::from(holder.generation > Generation(0));
                 continue;
             };
-            has_older_agent |= !node.lists_outputs();
-            let can_answer = node.answers_agents() && node.lists_outputs();
             source.nodes.push(OutputsPeer {
                 node: node.name.to_string(),
-                address: can_answer.then(|| node.peer_address.clone()),
+                address: node.answers_agents().then(|| node.peer_address.clone()),
                 replica: job.gang.rank_name(holder.rank),
                 generation: holder.generation,
             });
         }
 
         // A service runs on the node of the job's rank 0, and follows links in its copy.
-        let uses_own_copy =
-            reader.gang.is_service() && (source.nodes.len() == 1 || has_older_agent);
+        let uses_own_copy = reader.gang.is_service() && source.nodes.len() == 1;
         (!uses_own_copy).then_some(source)
     }
 }

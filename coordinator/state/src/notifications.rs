@@ -19,7 +19,6 @@ use muster_model::{
 use serde_json::{Value, json};
 
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::manifest::parse;
 use crate::record::Object;
 use crate::state::State;
@@ -139,7 +138,7 @@ fn notify(
             return draft.event(id, Severity::Warning, "NotNotified".into(), message);
         }
     };
-    if items.is_empty() || !draft.supports(Feature::Notifications) {
+    if items.is_empty() {
         return;
     }
 

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::{DataKey, DataPhase, Place};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::record::{Job, Node};
 use crate::state::State;
 
@@ -39,15 +38,9 @@ impl OutputHolder {
 }
 
 impl Node {
-    /// Whether the node's agent is new enough to list the outputs of jobs.
-    pub fn lists_outputs(&self) -> bool {
-        self.supports(Feature::OutputHolders)
-    }
-
-    /// Whether its agent knows data sets, and may answer.
+    /// Whether its agent may answer requests for data sets.
     pub fn stores_data_sets(&self) -> bool {
-        self.supports(Feature::DataSets)
-            && !matches!(self.phase, crate::NodePhase::Unreachable { .. })
+        !matches!(self.phase, crate::NodePhase::Unreachable { .. })
     }
 }
 
@@ -68,7 +61,7 @@ impl Job {
 /// Records the nodes of replicas, which are in the order of their ranks. `has_started` is whether
 /// their programs start now, and not only their preparation.
 pub(crate) fn record(draft: &mut Draft<'_>, job: JobId, ids: &[ReplicaId], has_started: bool) {
-    if !draft.supports(Feature::OutputHolders) || !draft.expect_job(job).expects_files_on_nodes() {
+    if !draft.expect_job(job).expects_files_on_nodes() {
         return;
     }
     let known = &draft.expect_status(job).output_holders;

@@ -8,7 +8,6 @@ use muster_model::{
     resume_request,
 };
 
-use crate::level::Feature;
 use crate::owners::Owned;
 use crate::record::{EarlierStarts, Job, Replica};
 use crate::state::State;
@@ -57,7 +56,7 @@ impl State {
     /// Changes the role that a replica is launched with, according to its earlier starts.
     pub(crate) fn adapt_to_restart(&self, job: &Job, replica: &Replica, role: &mut RoleSpec) {
         MergeOrder::set(self.merge_order(job, replica).as_ref(), &mut role.pod.annotations);
-        if self.auto_resumes(job) {
+        if job.auto_resumes() {
             let mut set = |name: &str, text: &str| {
                 let value = Template::text(text);
                 role.main_env.push(EnvTemplate { name: name.into(), value, user_wins: false });
@@ -103,14 +102,7 @@ impl State {
 
     pub(crate) fn earlier_starts(&self, job: &Job) -> Option<EarlierStarts> {
         let gang = self.gang(job.id)?;
-        if takes_turns(job) {
-            None
-        } else if self.meta().level.supports(Feature::RestartHistory) {
-            gang.earlier_starts
-        } else {
-            let estimate = EarlierStarts { first: job.created, latest: job.created };
-            (gang.generation > Generation(1)).then_some(estimate)
-        }
+        if takes_turns(job) { None } else { gang.earlier_starts }
     }
 }
 

@@ -8,7 +8,6 @@ use muster_model::package_pins::{PackagePin, PackagePins};
 use muster_model::{GangPhase, ReplicaId, ReplicaPhase, Severity};
 
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::{cuda, downloads};
 
 const MAX_NAMED_PACKAGES: usize = 5;
@@ -17,7 +16,7 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, found: &PackageP
     let is_new = draft.replica(id).is_some_and(|replica| replica.phase == ReplicaPhase::Assigned);
     let gang = draft.expect_gang(id.job);
     let is_stopping = matches!(gang.phase, GangPhase::Stopping { .. });
-    if !is_new || is_stopping || !draft.supports(Feature::RunRecords) {
+    if !is_new || is_stopping {
         return;
     }
 

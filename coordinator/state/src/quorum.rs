@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{Accepted, ChangeQuorum};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::state::State;
 
 /// The replica groups that train together. The record is deleted with the last of their jobs.
@@ -49,7 +48,6 @@ impl State {
 }
 
 pub(crate) fn decide(draft: &mut Draft<'_>, change: &ChangeQuorum) -> Result<Accepted, Reason> {
-    draft.require(Feature::Lighthouses)?;
     let ChangeQuorum { lighthouse, quorum } = change;
     let state = draft.base;
     let quorums = &state.tables().quorums;

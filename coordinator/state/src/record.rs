@@ -41,7 +41,7 @@ pub struct Meta {
     #[serde(default, skip_serializing_if = "is_default")]
     pub namespace_accounts: u32,
     /// The feature level that every member supports.
-    #[serde(default, skip_serializing_if = "Level::is_first")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub level: Level,
     /// Set if the state was restored from a backup. The restored cluster has one member, of the
     /// version that wrote this.

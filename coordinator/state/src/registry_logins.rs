@@ -4,7 +4,6 @@ use muster_model::{Millis, ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::{downloads, lifecycle};
 
 /// A login that is refused this soon after a submission is taken to be wrong, not expired.
@@ -50,9 +49,7 @@ fn record_refusal(draft: &mut Draft<'_>, id: ReplicaId) -> Millis {
     let earlier = draft.expect_gang(id.job).downloads.refused_logins;
     let first =
         earlier.filter(|it| latest.since(it.latest) <= MAX_GAP).map_or(latest, |it| it.first);
-    if draft.supports(Feature::Downloads) {
-        let refused = Some(RefusedLogins { first, latest });
-        downloads::edit(draft, id.job, |downloads| downloads.refused_logins = refused);
-    }
+    let refused = Some(RefusedLogins { first, latest });
+    downloads::edit(draft, id.job, |downloads| downloads.refused_logins = refused);
     latest.since(first)
 }

@@ -7,7 +7,6 @@ use muster_model::{MemberId, ObjectKey, Reason, Severity};
 
 use crate::command::{Accepted, Notice};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::record::{Member, MemberPhase};
 use crate::state::State;
 
@@ -58,19 +57,11 @@ impl State {
 }
 
 /// Replaces an object's routing, and forgets the counts of backends that are gone.
-pub(crate) fn publish(
-    draft: &mut Draft<'_>,
-    object: &ObjectKey,
-    routing: &Routing,
-) -> Result<(), Reason> {
-    if !routing.is_empty() {
-        draft.require(Feature::Routes)?;
-    }
+pub(crate) fn publish(draft: &mut Draft<'_>, object: &ObjectKey, routing: &Routing) {
     let mut scales = draft.base.tables().scales.get(object).cloned().unwrap_or_default();
     scales.retain(|backend, _| routing.backends.contains_key(backend));
     draft.set_scales(object.clone(), (!scales.is_empty()).then_some(scales));
     draft.set_routing(object.clone(), (!routing.is_empty()).then(|| routing.clone()));
-    Ok(())
 }
 
 pub(crate) fn scale(draft: &mut Draft<'_>, scale: &Scale) -> Result<Accepted, Reason> {
@@ -101,7 +92,6 @@ pub(crate) fn announce_gateway(
     draft: &mut Draft<'_>,
     announce: &AnnounceGateway,
 ) -> Result<Accepted, Reason> {
-    draft.require(Feature::Routes)?;
     let id = announce.member;
     let member = draft.member(id).cloned().ok_or(Reason::MemberNotFound { member: id })?;
     let gateway = Some(announce.url.clone()).filter(|url| !url.is_empty());

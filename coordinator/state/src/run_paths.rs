@@ -11,7 +11,6 @@ use muster_model::annotations::JobOptions;
 use muster_model::observation::Output;
 use muster_model::{JobId, JobName, NodeId, Rank, RunNumber, Timestamp, UnreadableManifest};
 
-use crate::level::Feature;
 use crate::record::Job;
 use crate::state::State;
 
@@ -117,12 +116,10 @@ impl State {
     /// `name` is how the run was named.
     pub fn list_decides(&self, job: &Job, name: &str, path: &str) -> bool {
         let written = self.outputs_at(job, path);
-        // An agent of 0.6 does not refuse the paths that its list lacks.
         let node = self.ended_run(job.id).and_then(|_| self.node(self.node_with_list(job)?));
-        let knows_all_paths = node.is_some_and(|node| node.supports(Feature::SharedOutputs));
         // For a plain name, the node warns of an unknown writer.
         let is_plain = RunNumber::split(name).1.is_none();
-        (knows_all_paths || !written.is_empty())
+        (node.is_some() || !written.is_empty())
             && (is_plain || written.iter().all(|it| it.writer.is_own()))
     }
 

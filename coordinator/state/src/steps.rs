@@ -14,7 +14,7 @@ use crate::state::State;
 /// It is above the rank of any replica.
 const FIRST_FINISHED_RANK: u32 = 1 << 30;
 
-/// Whether a job cannot run as release 0.3 runs initializers: it has other steps, or one of
+/// Whether a job's earlier steps cannot run as init containers: it has other steps, or one of
 /// Muster's own downloads.
 pub(crate) fn needs_steps(spec: &GangSpec) -> bool {
     let downloads = !spec.is_service() && spec.gangs().any(has_download);

@@ -11,7 +11,6 @@ mod hang;
 mod holders;
 mod interval;
 mod joining;
-mod old_agents;
 mod pins;
 mod ranks;
 mod record;
@@ -40,7 +39,6 @@ pub(crate) use timeline::{
 
 use crate::command::PinCheckpoint;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::record::TimerKind;
 
@@ -78,28 +76,23 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
         return;
     }
 
-    let mut settings = report.settings.clone();
-    settings.replicate =
-        settings.replicate && draft.supports_or_warn(id.job, Feature::CheckpointReplication);
-    settings.has_automatic_interval &= draft.supports(Feature::AutomaticIntervals);
+    let settings = &report.settings;
     if draft.training(id.job).is_none() {
         let settings = settings.clone();
         draft.set_training(id.job, Some(Training { settings, ..Training::default() }));
         edit(draft, id.job, |edit| edit.begin_search());
     }
 
-    if draft.supports(Feature::TrainingSequences)
-        && (report.claim.is_some() || report.next.is_some())
-    {
+    if report.claim.is_some() || report.next.is_some() {
         // The last checkpoint of a training is handled before the next training begins.
         if edit(draft, id.job, |edit| edit.on_claimed(id.rank, report)) == Some(true) {
-            apply_progress(draft, id, report, &settings);
+            apply_progress(draft, id, report, settings);
         }
         if let Some(next) = &report.next {
             edit(draft, id.job, |edit| edit.on_next_claimed(id.rank, next));
         }
     } else {
-        apply_progress(draft, id, report, &settings);
+        apply_progress(draft, id, report, settings);
     }
 }
 
@@ -122,11 +115,9 @@ fn apply_progress(
             edit.on_verified(id.rank, ack);
         }
 
-        if edit.draft.supports(Feature::ExtendedCheckpoints) {
-            edit.on_deferred(report.deferred);
-            edit.on_continued(report.continued_after);
-            edit.on_pins_requested(&report.pins);
-        }
+        edit.on_deferred(report.deferred);
+        edit.on_continued(report.continued_after);
+        edit.on_pins_requested(&report.pins);
 
         if let Some(ack) = &report.saved {
             edit.on_saved(id.rank, ack, report.saved_weights);
@@ -167,13 +158,11 @@ pub(crate) fn on_generation_preparing(draft: &mut Draft<'_>, job: JobId) {
     if spec.step() <= spec.main_step() {
         edit(draft, job, |edit| edit.begin_restore());
     }
-    old_agents::check(draft, job);
+    edit(draft, job, |edit| edit.training.refusal = None);
 }
 
 /// Called when a generation's processes start.
 pub(crate) fn on_generation_opened(draft: &mut Draft<'_>, job: JobId) {
-    crate::auto_resume::warn_of_old_versions(draft, job);
-    crate::findings::warn_of_old_members(draft, job);
     edit(draft, job, |edit| match edit.draft.expect_status(job).phase {
         JobPhase::Restarting => edit.await_replicas(),
         // The program may have been replaced while the job was suspended.
@@ -271,14 +260,12 @@ pub(crate) fn timer_fired(draft: &mut Draft<'_>, job: JobId) {
 
 /// Requests an immediate checkpoint.
 pub(crate) fn request_checkpoint(draft: &mut Draft<'_>, job: JobId) -> Result<(), Reason> {
-    draft.require(Feature::Checkpoints)?;
     let refusal = Reason::CannotCheckpoint { reason: muster_model::NoCheckpoint::NoSteps };
     edit(draft, job, |edit| edit.request()).unwrap_or(Err(refusal))
 }
 
 /// Moves or removes a pin.
 pub(crate) fn pin_checkpoint(draft: &mut Draft<'_>, pin: &PinCheckpoint) -> Result<(), Reason> {
-    draft.require(Feature::ExtendedCheckpoints)?;
     edit(draft, pin.job, |edit| edit.training.move_pin(&pin.name, pin.checkpoint))
         .unwrap_or(Ok(()))
         .map_err(|reason| Reason::CannotPin { reason })

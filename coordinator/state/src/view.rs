@@ -12,7 +12,6 @@ use muster_model::{
 use crate::contents::{KeyCache, missing_refs};
 use crate::data::{self, Sites};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::policy::Policy;
 use crate::record::{Gang, Job, Replica};
@@ -81,9 +80,8 @@ impl State {
         let objects = references.map(|found| found.source.key(&job.key.namespace));
         // The scheduler sets a nomination aside while one of its nodes is unusable. Any of a job's
         // trainings may have checkpoints on the nodes' own disks. A step before the training
-        // creates its claims on the nodes that suit the training. Old agents supply no launcher.
+        // creates its claims on the nodes that suit the training.
         let depends_on_nodes = gang.is_under_repair()
-            || job.gang.needs_node_launcher()
             || !gang.downloads.prepared_nodes.is_empty()
             || gang.nomination.is_some()
             || self.tables().trainings.get(&id).is_some()
@@ -127,7 +125,6 @@ impl State {
         if self.requires_isolation(&job.key.namespace) {
             rules.selector.insert(muster_model::ISOLATION_LABEL.into(), "true".into());
         }
-        self.exclude_old_agents(job, &mut rules);
         rules
     }
 
@@ -209,7 +206,6 @@ impl JobViews<'_> {
             saving: state.saving(id),
             nomination: gang.nomination.as_deref().cloned(),
             indexes: state.indexes_view(job),
-            shares_admission: !state.meta().level.supports(Feature::SeparateAdmissions),
             granted_time_limit: state.status(id)?.extension.granted,
         };
         data::apply_to_view(&draft, &mut self.sites, job, &mut view);

@@ -10,7 +10,7 @@ use muster_model::{
     Action, Admission, Attempt, Checkpoint, Exit, ExitStatus, GangSpec, Generation, JobId, JobKey,
     JobKind, JobName, MemberId, Namespace, Naming, NodeId, NodeName, Placement, PodSpec, Rank,
     Rendezvous, ReplicaId, Resources, RestartPolicy, RoleIndex, RoleSpec, RunPolicy,
-    SchedulingPolicy, SuccessRule, Timestamp, TrainingOrder, Uid,
+    SchedulingPolicy, SuccessRule, Timestamp, Uid,
 };
 use muster_state::{
     AnnounceMember, Apply, Body, Change, Changes, Command, CreateJob, Gang, Index, Policy,
@@ -164,10 +164,7 @@ impl Coordinator {
     }
 
     pub(crate) fn order(&self) -> Order {
-        Order {
-            training: TrainingOrder { is_extended: true, ..self.training().order() },
-            is_stopping: self.spec().run_policy.suspend,
-        }
+        Order { training: self.training().order(), is_stopping: self.spec().run_policy.suspend }
     }
 
     fn report(&mut self, rank: Rank, change: Reported) -> Result<(), Error> {

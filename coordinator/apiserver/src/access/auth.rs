@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use muster_model::{Millis, Timestamp};
 use muster_state::{
-    Change, Changes, Digest, Feature, Index, People, Revocation, State, Table, is_access_object,
+    Change, Changes, Digest, Index, People, Revocation, State, Table, is_access_object,
 };
 use muster_trust::Issuance;
-use parking_lot::{Mutex, Once};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::rbac::Rbac;
@@ -90,7 +90,6 @@ pub struct AuthCache {
     pub(super) changes: watch::Receiver<u64>,
     cached: Arc<Mutex<Option<CachedSnapshot>>>,
     groups_ttl: Option<Millis>,
-    ttl_warning: Arc<Once>,
 }
 
 /// A snapshot with the change count at which it was built.
@@ -108,25 +107,12 @@ impl AuthCache {
         changes: watch::Receiver<u64>,
         groups_ttl: Option<Millis>,
     ) -> Self {
-        Self { states, changes, cached: Arc::default(), groups_ttl, ttl_warning: Arc::default() }
-    }
-
-    /// The limit applies only once sign-ins are recorded, because none could renew the groups.
-    fn groups_ttl(&self) -> Option<Millis> {
-        let ttl = self.groups_ttl?;
-        let state = self.state();
-        let applies = state.meta().level.supports(Feature::SignInTimes);
-        if !applies && state.tables().people.iter().next().is_some() {
-            self.ttl_warning.call_once(|| {
-                tracing::warn!("--oidc-groups-ttl applies only once every member runs version 0.5");
-            });
-        }
-        applies.then_some(ttl)
+        Self { states, changes, cached: Arc::default(), groups_ttl }
     }
 
     /// Returns the snapshot of exactly this state, which the latest one may lag behind.
     pub(super) fn snapshot_of(&self, state: &State) -> AuthSnapshot {
-        AuthSnapshot::new(state, Some(&self.snapshot()), self.groups_ttl())
+        AuthSnapshot::new(state, Some(&self.snapshot()), self.groups_ttl)
     }
 
     /// Returns the latest state.
@@ -137,16 +123,13 @@ impl AuthCache {
     /// Returns the latest snapshot.
     pub fn snapshot(&self) -> Arc<AuthSnapshot> {
         let count = *self.changes.borrow();
-        let groups_ttl = self.groups_ttl();
         let mut cached = self.cached.lock();
         match &*cached {
-            Some(cached) if cached.changes == count && cached.snapshot.groups_ttl == groups_ttl => {
-                Arc::clone(&cached.snapshot)
-            }
+            Some(cached) if cached.changes == count => Arc::clone(&cached.snapshot),
             _ => {
                 let state = Arc::clone(&self.states.borrow());
                 let previous = cached.as_ref().map(|cached| &*cached.snapshot);
-                let snapshot = Arc::new(AuthSnapshot::new(&state, previous, groups_ttl));
+                let snapshot = Arc::new(AuthSnapshot::new(&state, previous, self.groups_ttl));
                 *cached = Some(CachedSnapshot { changes: count, snapshot: Arc::clone(&snapshot) });
                 snapshot
             }

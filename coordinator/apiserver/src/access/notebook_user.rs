@@ -15,7 +15,7 @@ use muster_model::{
     AccessRole, Grant, ISOLATION_LABEL, JobId, Namespace, OPERATOR_USER, ObjectKey, Rank,
     ReplicaId, UserName,
 };
-use muster_state::{Feature, Job, Node, Owned, State, charged_user, is_stand_in, stand_in_for};
+use muster_state::{Job, Node, Owned, State, charged_user, is_stand_in, stand_in_for};
 use muster_trust::{Issuance, Peer, Subject};
 use tonic::Status;
 
@@ -107,8 +107,7 @@ pub fn notebook_user(state: &State, job: JobId) -> Option<String> {
     for owner in owners.filter(|owner| owner.namespace == namespace) {
         let kind = match owner.resource.as_str() {
             NOTEBOOKS => CallerKind::Notebook,
-            // Members before 0.4 do not know the names of runs.
-            RUNS if state.meta().level.supports(Feature::People) => CallerKind::PipelineRun,
+            RUNS => CallerKind::PipelineRun,
             _ => continue,
         };
         return Some(format!("{}{namespace}:{}:{}", kind.prefix(), owner.name, job.0));
@@ -256,7 +255,7 @@ fn acting_owner(state: &State, job: &Job) -> Option<UserName> {
     }
 
     let Responsible::User(user) = responsible_user(state, Some(owner))? else { return None };
-    state.meta().level.supports(Feature::People).then(|| stand_in_for(&user))
+    Some(stand_in_for(&user))
 }
 
 /// Whether a user has what teammates must not get through a notebook that they can open: a Unix

@@ -11,7 +11,7 @@ use muster_model::{
     GpuVendor, ISOLATION_LABEL, Namespace, ResourceName, SchedulingPolicy, UserName, has_node_label,
 };
 use muster_proto::v1 as wire;
-use muster_state::{Feature, State};
+use muster_state::State;
 
 use super::{Overview, cluster_queue_key};
 
@@ -29,7 +29,7 @@ pub fn capacity(
     let mut reply = wire::CapacityReply {
         gpu_models: gpu_models(state),
         node_sizes: node_sizes(state, &node_selector),
-        matches_gpu_models: state.meta().level.supports(Feature::GpuModels),
+        matches_gpu_models: true,
         ..Default::default()
     };
     let Some(namespace) = namespace else { return reply };

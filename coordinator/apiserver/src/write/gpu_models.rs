@@ -3,7 +3,7 @@
 use muster_model::annotations::GPU_MODEL;
 use muster_model::queues::{ClusterQueue, FlavorName, QueueName, SchedulerConfig};
 use muster_model::{GangSpec, GpuVendor, Namespace, RoleSpec, Rule, selects_gpu_product};
-use muster_state::{Feature, State};
+use muster_state::State;
 
 use crate::queues::gpu_models;
 
@@ -19,13 +19,6 @@ pub(super) fn of_job(
     let queue = config.open_queue(&gang.scheduling, namespace).ok().flatten();
     for role in &gang.roles {
         let rules = role.pod.node_rules();
-        if !rules.gpu_models.is_empty() && !state.meta().level.supports(Feature::GpuModels) {
-            return Some(format!(
-                "{GPU_MODEL} is ignored whenever a member of the coordinator that is older than {} \
-                 leads; until all are upgraded, name the product in a nodeSelector",
-                Feature::GpuModels.level()
-            ));
-        }
         if let Some(problem) = unavailable(state, config, queue, role, &rules.gpu_models) {
             return Some(format!("the job will wait: {problem}"));
         }

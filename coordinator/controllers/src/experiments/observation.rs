@@ -6,7 +6,7 @@
 use muster_kinds::experiments::{ExperimentStatus, TrialPhase};
 use muster_kinds::{Warning, WarningKind};
 use muster_model::{JobId, Millis, Timestamp};
-use muster_state::{Level, Owned, State};
+use muster_state::{Owned, State};
 
 use super::Experiment;
 use crate::admission::admit;
@@ -58,11 +58,6 @@ impl Experiment<'_> {
     /// without a result.
     pub(super) fn collect_warnings(&self, status: &mut ExperimentStatus) {
         let state = self.view.state;
-        status.warnings.clear();
-        if state.meta().level < Level::V0_5 {
-            return;
-        }
-
         status.warnings = self.view.cache.with(|cached: &mut ManifestWarnings| {
             cached.0.get_or_insert_with(|| self.manifest_warnings()).clone()
         });

@@ -127,7 +127,7 @@ fn locate(
         if let StorageUri::JobFile { path, .. } = parsed
             && let Some(inside) = outputs::working_path_in_copies(job, path)
         {
-            let run = outputs::mounted_run(scope.state, job, name, path)?;
+            let run = outputs::run_path(scope.state, job, name, path)?;
             let location = ModelLocation::JobFolder { job: job.uid.clone(), path: inside };
             return Ok((location.into(), run));
         }

@@ -115,20 +115,6 @@ pub(super) fn run_path(
     Ok(may_be_listed.then_some(run))
 }
 
-/// Like [`run_path`], for a replica, whose agent may be too old to ask the list.
-pub(super) fn mounted_run(
-    state: &State,
-    job: &Job,
-    name: &str,
-    path: &str,
-) -> Result<Option<RunPath>, SharedDirectory> {
-    if state.mounts_use_lists() {
-        run_path(state, job, name, path)
-    } else {
-        state.check_without_list(job, name, path).map(|()| None)
-    }
-}
-
 /// Locates a path in a job's working directory. `run` is the result of [`run_path`].
 pub(super) fn job_file(
     scope: Scope<'_>,

@@ -10,7 +10,7 @@ use muster_kinds::serving::{
 use muster_model::routes::{Backend, BackendName, Route, Routing, Target};
 use muster_model::service::{Endpoint, Upstream};
 use muster_model::{ModelMount, ModelPin, ObjectKey, Severity, UserName};
-use muster_state::{Feature, Notice};
+use muster_state::Notice;
 use serde_json::Value;
 
 use super::revision::{Progress, Revision, is_loading};
@@ -114,7 +114,6 @@ impl<'v> Deployment<'v> {
         let author = author(view, template.as_ref());
         let goal = Goal {
             author,
-            has_current_results: view.state.meta().level.supports(Feature::ModelPins),
             prefix: component_route(&view.key.name, spec.kind),
             template,
             percent: spec.percent(),

@@ -54,8 +54,6 @@ pub(super) struct Goal {
     pub(super) tags_latest: bool,
     /// The user who has caused the revisions that are created now.
     pub(super) author: Option<UserName>,
-    /// False while the cluster has members of version 0.3.
-    pub(super) has_current_results: bool,
 }
 
 /// What a manifest asks of an entry of `spec.canary`.
@@ -179,7 +177,7 @@ impl Rollout {
             name.clone(),
             Revision {
                 owner: goal.author.clone(),
-                has_current_results: goal.has_current_results,
+                has_current_results: true,
                 ..Revision::new(template.clone(), initial)
             },
         );

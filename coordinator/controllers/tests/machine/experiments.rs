@@ -618,7 +618,6 @@ fn a_search_from_the_command_line_ends_early_only_if_its_trials_report_a_similar
         template["metadata"]["annotations"] = annotations.clone();
         manifest["spec"]["maxFailedTrialCount"] = Value::Null;
         let mut world = World::new(&manifest);
-        world.member.upgrade();
         world.node.curve = curve;
         world.finish(program);
         assert_eq!(world.last_condition().0, "ExperimentFailed");

@@ -35,19 +35,13 @@ impl Member {
             clock_offset: 0,
             reply: Answer::Unavailable("no service".into()),
         };
-        member.announce("0.2.0");
+        let version = env!("CARGO_PKG_VERSION").into();
+        let announce = AnnounceMember { id: MemberId(1), address: "a:1".into(), version };
         member
-    }
-
-    /// Enables the features of the current version.
-    pub(crate) fn upgrade(&mut self) {
-        self.announce(env!("CARGO_PKG_VERSION"));
-    }
-
-    pub(crate) fn announce(&mut self, version: &str) {
-        let announce =
-            AnnounceMember { id: MemberId(1), address: "a:1".into(), version: version.into() };
-        self.command(Body::AnnounceMember(announce)).into_result().expect("it is the only member");
+            .command(Body::AnnounceMember(announce))
+            .into_result()
+            .expect("it is the only member");
+        member
     }
 
     pub(crate) fn now(&self) -> Timestamp {

@@ -43,7 +43,7 @@ impl Node {
             ]
             .map(|(key, value)| (key.into(), value.into()))
             .into(),
-            version: "0.2.0".into(),
+            version: env!("CARGO_PKG_VERSION").into(),
             agent: "a".into(),
             ..RegisterNode::new(
                 NodeName::new(name).expect("a name"),

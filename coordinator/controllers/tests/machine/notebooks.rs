@@ -22,12 +22,7 @@ struct Cluster {
 
 impl Cluster {
     fn with_notebook() -> Self {
-        Self::of_version(env!("CARGO_PKG_VERSION"))
-    }
-
-    fn of_version(version: &str) -> Self {
         let mut member = Member::new(vec![Box::new(Notebooks::default())]);
-        member.announce(version);
         let node = Node::register(&mut member);
         let mut cluster = Self { member, node, notebook: key(NOTEBOOKS, "team", "lab") };
         cluster.annotate(&cluster.notebook.clone(), json!({}));
@@ -83,7 +78,7 @@ impl Cluster {
 
 #[test]
 fn a_restarted_notebook_is_held_to_its_node_if_its_home_has_no_record() {
-    let mut cluster = Cluster::of_version("0.3.0");
+    let mut cluster = Cluster::with_notebook();
     let selectors = |cluster: &Cluster| -> Vec<Value> {
         let jobs = cluster.member.state.tables().jobs.iter();
         jobs.map(|(_, job)| json!(job.gang.roles[0].pod.node_selector)).collect()

@@ -17,7 +17,6 @@ const DAY: u64 = 86_400_000;
 /// Returns a cluster in which the run `a` has succeeded, and the job of its first step.
 fn with_finished_run() -> (Member, Node, Job) {
     let mut member = Member::new(vec![Box::new(Runs::new("/artifacts".into()))]);
-    member.upgrade();
     let mut node = Node::register(&mut member);
     member.apply(&key(RUNS, "default", "a"), &two_steps());
     node.finish(&mut member, echo);

@@ -168,7 +168,6 @@ fn exit_rank(member: &mut Member, rank: u32, code: u8) {
 fn a_rank_that_fails_after_rank_0_has_succeeded_fails_its_step() {
     let mut spec = two_ranks();
     let mut member = Member::new(controllers());
-    member.upgrade();
     let mut node = Node::register(&mut member);
     member.apply(&run_key("a"), &spec);
     member.settle();
@@ -210,7 +209,6 @@ fn fail_with_gpu_fault(member: &mut Member, node: &mut Node) {
 #[test]
 fn a_step_on_a_broken_gpu_restarts_without_a_retry_policy() {
     let (mut member, mut node) = start(&two_steps());
-    member.upgrade();
     fail_with_gpu_fault(&mut member, &mut node);
     node.finish(&mut member, echo);
     assert_eq!(status(&member, "a").state, RunState::Succeeded);
@@ -226,7 +224,6 @@ fn a_step_whose_gpus_keep_breaking_is_retried_as_after_a_lost_node() {
         spec["pipelineSpec"]["root"]["dag"]["tasks"]["first"]["retryPolicy"] =
             json!({"maxRetryCount": 1, "policy": policy});
         let (mut member, mut node) = start(&spec);
-        member.upgrade();
         for _ in 0..6 {
             fail_with_gpu_fault(&mut member, &mut node);
         }
@@ -253,7 +250,6 @@ fn a_missing_input_artifact_is_explained_in_terms_of_pipelines() {
         [(HostPathKind::Any, true), (HostPathKind::DirectoryOrCreate, false)]
     {
         let (mut member, mut node) = start(&spec);
-        member.upgrade();
         while arguments(&member).len() < 2 {
             assert!(node.advance(&mut member, echo), "{:?}", status(&member, "a"));
             member.settle();
@@ -326,7 +322,6 @@ fn a_run_without_the_cache_renews_it_and_old_results_expire() {
         exit_code: Some(0),
     });
     member.clock_offset += 60_000;
-    member.upgrade();
     for (name, max_age, expected) in [("c", 100, Some("new")), ("d", 50, None)] {
         let mut spec = two_steps();
         spec["maxCacheAgeSeconds"] = max_age.into();

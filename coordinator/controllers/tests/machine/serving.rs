@@ -65,17 +65,12 @@ fn model_of(job: &Job) -> &str {
 
 impl World {
     fn new(changes_leader: bool) -> Self {
-        Self::of_version(env!("CARGO_PKG_VERSION"), changes_leader)
-    }
-
-    fn of_version(version: &str, changes_leader: bool) -> Self {
         let mut member = Member::new(controllers());
-        member.announce(version);
         let gateway = AnnounceGateway { member: MemberId(1), url: "http://gateway".into() };
         member.command(Body::AnnounceGateway(gateway)).into_result().unwrap();
         let register = RegisterNode {
             labels: [(muster_model::annotations::SERVICES.to_owned(), "true".to_owned())].into(),
-            version: "0.3.0".into(),
+            version: env!("CARGO_PKG_VERSION").into(),
             agent: "a".into(),
             ..RegisterNode::new(
                 NodeName::new("n").unwrap(),

@@ -34,7 +34,6 @@ fn controllers() -> Vec<Box<dyn Controller>> {
 
 fn start(object: &ObjectKey, spec: &Value) -> Member {
     let mut member = Member::new(controllers());
-    member.upgrade();
     member.apply(object, spec);
     member.settle();
     member
@@ -141,7 +140,6 @@ fn the_progress_of_a_run_with_an_unreadable_status_is_an_error() {
 /// Returns a member with an object whose manifest ends too early.
 fn with_torn(resource: &str, json: String) -> Member {
     let mut member = Member::new(Vec::new());
-    member.upgrade();
     let put = PutObject::new(key(resource, "default", "torn"), Uid("torn".into()), json);
     member.command(Body::PutObject(put)).into_result().unwrap();
     member
@@ -168,7 +166,6 @@ fn controllers_report_an_unreadable_spec_and_change_nothing() {
     for resource in [EXPERIMENTS, TRIALS, RUNS, RECURRING] {
         let object = key(resource, "default", "a");
         let mut member = Member::new(controllers());
-        member.upgrade();
         member.apply(&object, &json!("from the future"));
         assert_only_reported(&mut member, &object, &object);
     }
@@ -195,7 +192,6 @@ fn an_experiment_waits_while_the_configuration_of_its_service_is_unreadable() {
         json!({"data": {"katib-config.yaml": text}}).to_string(),
     );
     let mut member = Member::new(controllers());
-    member.upgrade();
     member.command(Body::PutObject(put)).into_result().unwrap();
 
     let experiment = key(EXPERIMENTS, "default", "a");

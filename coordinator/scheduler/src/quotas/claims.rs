@@ -55,9 +55,8 @@ impl Quotas {
             }
         }
 
-        match (first_excess, held.first()) {
-            (Some(excess), _) if claims.is_empty() => Err(excess),
-            (_, Some(held)) if job.shares_admission => Ok(vec![self.part(held, &request)]),
+        match first_excess {
+            Some(excess) if claims.is_empty() => Err(excess),
             _ => Ok(claims),
         }
     }
@@ -65,8 +64,7 @@ impl Quotas {
     /// The assignment of any job, or of the next index of an array. Names that do not resolve give
     /// the defaults.
     pub fn assignment(&self, job: &JobView) -> QueueAssignment {
-        let keeps_terms = job.policy.array.is_none() || job.shares_admission;
-        let is_placed = keeps_terms && !job.placed.is_empty();
+        let is_placed = job.policy.array.is_none() && !job.placed.is_empty();
         self.assignment_under(job, if is_placed { job.admission.as_ref() } else { None }, is_placed)
     }
 

@@ -143,7 +143,7 @@ impl Quotas {
             for choices in &combinations {
                 let roles = self.roles_with(queue, &job.roles, |role| &choices[role.0]);
                 let alike = self.alike(group, &roles, job, &mut reasons);
-                for flavors in assignments(&alike, roles.len(), job.shares_admission) {
+                for flavors in assignments(&alike, roles.len()) {
                     let extend = |(choice, flavor): (&Choice, usize)| {
                         [choice.as_slice(), &[flavor]].concat()
                     };
@@ -187,7 +187,7 @@ impl Quotas {
                     None => usable.push(flavor),
                 }
             }
-            if usable.is_empty() || job.shares_admission {
+            if usable.is_empty() {
                 mismatches.retain(|reason| !reasons.contains(reason));
                 reasons.extend(mismatches);
             }
@@ -400,14 +400,11 @@ fn first_ranks(roles: &[RoleView]) -> impl Iterator<Item = Rank> {
 
 /// The ways to give each role a flavor of one resource group. A role that needs none gets that of
 /// the first role that does.
-fn assignments(all: &[Alike<'_>], roles: usize, is_one_flavor: bool) -> Vec<Vec<usize>> {
+fn assignments(all: &[Alike<'_>], roles: usize) -> Vec<Vec<usize>> {
     let Some((first, others)) = all.split_first() else { return vec![vec![0; roles]] };
     let mut mixed: Vec<Vec<usize>> = first.usable.iter().map(|index| vec![*index; roles]).collect();
     let mut found = mixed.clone();
     found.retain(|flavors| others.iter().all(|alike| alike.usable.contains(&flavors[0])));
-    if is_one_flavor {
-        return found;
-    }
 
     for alike in others {
         let mut longer = Vec::new();

@@ -96,7 +96,6 @@ fn job(queue: &str, gpus: u32) -> JobView {
         saving: Saving::Unknown,
         nomination: None,
         indexes: Default::default(),
-        shares_admission: false,
         granted_time_limit: None,
     }
 }

@@ -213,7 +213,6 @@ pub(super) fn view(id: JobId, job: &JobSpec) -> JobView {
             parallelism: job.indexes.unwrap_or(0),
             ..Indexes::default()
         },
-        shares_admission: false,
         granted_time_limit: None,
     }
 }

@@ -10,8 +10,8 @@ use muster_model::{NAMESPACE_IDS, NodeId, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::{answer, question};
 use muster_state::{
-    DataCommand, DataKey, DataPhase, DataRecord, DataRole, DataUpdate, Feature, FoundData,
-    Inventory, Place, RecordsByPlace, State,
+    DataCommand, DataKey, DataPhase, DataRecord, DataRole, DataUpdate, FoundData, Inventory, Place,
+    RecordsByPlace, State,
 };
 use tracing::debug;
 
@@ -192,7 +192,6 @@ impl Items<'_> {
             DataKind::Outputs | DataKind::Folders | DataKind::Logs => {
                 self.assign_to_job(&mut data, node)
             }
-            DataKind::DataSet if !self.state.meta().level.supports(Feature::DataDetails) => return,
             DataKind::ArtifactCopies => {
                 let run = Uid(std::mem::take(&mut data.name));
                 if data.namespace.is_empty() {

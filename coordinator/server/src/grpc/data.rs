@@ -50,10 +50,6 @@ pub(super) async fn list(
 /// Takes the inventories of the named nodes, or of all.
 async fn refresh(context: &ApiContext, names: &[String]) -> Result<Answers, Status> {
     let state = context.driver.snapshot().await.map_err(|error| status_of(&error))?;
-    if !state.records_data() {
-        // This is refused with the explanation of what has to be upgraded.
-        submit(context, &[], DataCommand::Update(Vec::new())).await?;
-    }
 
     let context = &context.data;
     let mut nodes = context.answering_nodes(&state);
@@ -146,7 +142,6 @@ impl Listing {
     fn disk(&self, id: NodeId, node: &Node, shows_size: bool) -> wire::NodeDisk {
         let problem = match self.answers.as_ref().map(|answers| answers.get(&id)) {
             _ if !node.phase.is_ready() => "it is unreachable",
-            _ if !node.manages_data() => "its agent is older than version 0.4",
             Some(None) => "its agent has not answered",
             _ => "",
         };

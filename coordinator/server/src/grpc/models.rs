@@ -20,7 +20,7 @@ use muster_model::{AccessRole, ErrorCode, Namespace, Reason, RequestId, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::change_model_request::Change;
 use muster_proto::v1::models_server::Models;
-use muster_state::{Body, DeleteObject, Feature, MarkRun, PutObject, State};
+use muster_state::{Body, DeleteObject, MarkRun, PutObject, State};
 use tokio::sync::Mutex;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -263,9 +263,6 @@ impl Call<'_> {
 
     /// Marks the run that has made a version, so that it stays and can be repeated.
     async fn mark_source(&self, state: &State, origin: &VersionOrigin) -> Result<(), DriverError> {
-        if !state.meta().level.supports(Feature::RunMarks) {
-            return Ok(());
-        }
         let id = origin.job.as_ref().and_then(|job| state.job_by_uid(&Uid(job.uid.clone())));
         // A run of another namespace may have written the files, and the caller has no say there.
         let job = id.and_then(|id| state.job(id)).filter(|job| job.key.namespace == self.namespace);

@@ -37,9 +37,11 @@ type Keepers = BTreeMap<String, NodeId>;
 /// Returns the ready nodes that other machines can fetch from. That excludes one on a member's
 /// machine, whose copy would be lost together with the member's.
 pub(crate) fn keepers(state: &State) -> Keepers {
-    let nodes = state.tables().nodes.iter().filter(|(_, node)| {
-        node.phase.is_ready() && node.manages_data() && !node.peer_address.is_empty()
-    });
+    let nodes = state
+        .tables()
+        .nodes
+        .iter()
+        .filter(|(_, node)| node.phase.is_ready() && !node.peer_address.is_empty());
     nodes.map(|(id, node)| (node.name.to_string(), *id)).collect()
 }
 

@@ -9,11 +9,11 @@ use muster_apiserver::{
 use muster_driver::{Driver, DriverError};
 use muster_model::{
     AccessRole, CredentialKind, ErrorCode, Grant, Millis, Namespace, PersonName, Reason, Timestamp,
-    TokenId, is_dns1035_label,
+    TokenId,
 };
 use muster_proto::v1 as wire;
-use muster_state::{Basis, Body, CreateToken, Feature, People, State, Token, TokenPurpose};
-use muster_trust::{Fingerprint, Seed, UserToken};
+use muster_state::{Basis, People, State, Token, TokenPurpose};
+use muster_trust::{Fingerprint, Seed};
 use tonic::{Code, Status};
 
 use super::api::invalid;
@@ -50,11 +50,6 @@ pub(super) async fn create(
         roles = grants.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         audit::detail(&roles);
 
-        let level = driver.read_linearizable(|state| state.meta().level).await;
-        let has_people = level.map_err(|error| status_of(&error))?.supports(Feature::People);
-        if !has_people && is_dns1035_label(name.as_str()) {
-            return create_without_person(driver, &request, grants).await;
-        }
         Basis::Admin { name, grants }
     };
 
@@ -99,28 +94,9 @@ fn own_basis(request: &UserTokenRequest) -> Result<Basis, Status> {
         Some(credential) if !request.has_certificate => Ok(Basis::Credential(credential.clone())),
         _ => Err(denied(
             "only a person who has logged in with a token or through the provider can create a \
-             token of their own, once every member of the coordinator runs version 0.4",
+             token of their own",
         )),
     }
-}
-
-/// Creates a user's only token, in the form that members of version 0.3 read.
-async fn create_without_person(
-    driver: &Driver,
-    request: &UserTokenRequest,
-    grants: Vec<Grant>,
-) -> Result<wire::CreateTokenReply, Status> {
-    let token = UserToken::new(&request.user.name, &request.seed, request.ca);
-    let id = TokenId::of_user_token(&token.name);
-    audit::object("tokens", "", &id.0);
-
-    let purpose = TokenPurpose::User { grants };
-    let create = CreateToken { id: id.clone(), hash: token.hash().0, purpose, ttl: request.ttl };
-    driver.submit(None, Body::CreateToken(create)).await.map_err(|error| status_of(&error))?;
-    driver.broadcast_commit().await.map_err(|error| status_of(&error))?;
-    let expires = driver.read_applied(|state| state.tables().tokens.get(&id)?.expires);
-    let name = token.name.clone();
-    Ok(created_token(IssuedCredential { id, token, name, expires }))
 }
 
 /// Lists a person's own credentials. An admin gets all tokens of the cluster instead, without the

@@ -25,8 +25,6 @@ pub enum NoListing {
     NoJob,
     #[error("the node of that replica is no longer recorded")]
     NoReplica,
-    #[error("the agent of node {0} is older than 0.5, and cannot list files")]
-    OldAgent(String),
 }
 
 impl AgentCalls {
@@ -51,7 +49,7 @@ impl AgentCalls {
         } else if job.has_private_workspace() && !holders.is_complete {
             for node in self.hub.connected() {
                 let is_known = holders.nodes.iter().any(|holder| holder.node == node);
-                if !is_known && state.node(node).is_some_and(|node| node.lists_outputs()) {
+                if !is_known && state.node(node).is_some() {
                     holders.nodes.push(OutputHolder::unknown(node));
                 }
             }
@@ -129,9 +127,6 @@ impl AgentCalls {
                 found.removed_nodes += u32::from(holder.generation > Generation(0));
                 continue;
             };
-            if !node.lists_outputs() {
-                return Err(NoListing::OldAgent(node.name.to_string()));
-            }
 
             let record = wire::OutputsNode {
                 name: node.name.to_string(),
@@ -168,9 +163,6 @@ impl AgentCalls {
                 found.removed_nodes += u32::from(copy.has_files());
                 continue;
             };
-            if !node.lists_outputs() {
-                return Err(NoListing::OldAgent(node.name.to_string()));
-            }
 
             let claim = wire::ClaimWanted {
                 namespace: namespace.to_owned(),

@@ -26,10 +26,7 @@ impl Sites {
         for (id, node) in state.tables().nodes.iter() {
             if state.shares_claims(*id) {
                 sites.sharing.insert(*id);
-            } else if node.phase.is_ready()
-                && state.tables().storages.get(id).is_none()
-                && node.manages_data()
-            {
+            } else if node.phase.is_ready() && state.tables().storages.get(id).is_none() {
                 sites.unlisted = Some(*id);
             }
         }
@@ -130,15 +127,8 @@ impl<'s> Claim<'s> {
             return Err(problem);
         }
 
-        // A job that asks for another node by itself gets the copy that this node has. An old agent
-        // does not tell whether it has one.
-        let mut nodes = self.usable_nodes(&others, &rules).unwrap_or_default();
-        for (id, node) in self.state.tables().nodes.iter() {
-            if !node.manages_data() && is_open(node) && selects(&rules, node) {
-                nodes.insert(*id);
-            }
-        }
-        if nodes.is_empty() { Err(problem) } else { Ok(Some(nodes)) }
+        // A job that asks for another node by itself gets the copy that this node has.
+        self.usable_nodes(&others, &rules).map(Some).or(Err(problem))
     }
 
     /// Returns the nodes on which a replica can use one of `copies`, or else the problem of the
@@ -201,14 +191,10 @@ impl State {
         nodes: &'s BTreeSet<NodeId>,
     ) -> impl Fn(&str, &str) -> bool + use<'s> {
         let sites = Sites::of(self);
-        // Any claim may be on a node whose agent does not report claims.
-        let is_still_managed = |id: &NodeId| {
-            let versions = previous.node(*id).zip(self.node(*id));
-            versions.is_some_and(|(old, new)| {
-                old.name == new.name && old.manages_data() && new.manages_data()
-            })
+        let is_same_node = |id: &NodeId| {
+            previous.node(*id).zip(self.node(*id)).is_some_and(|(old, new)| old.name == new.name)
         };
-        let affects_all = sites != Sites::of(previous) || !nodes.iter().all(is_still_managed);
+        let affects_all = sites != Sites::of(previous) || !nodes.iter().all(is_same_node);
         // A claim that all nodes see limits no job.
         let affects_shared =
             sites.sharing.len() < self.tables().nodes.len() && !sites.sharing.is_disjoint(nodes);
@@ -233,9 +219,7 @@ impl State {
         let claim = Claim::new(self, &sites, namespace, name);
         let mut holders = Vec::new();
         for (key, record) in self.copies_of_claim(namespace, name) {
-            let can_answer = |id: &NodeId| {
-                self.node(*id).is_some_and(|node| node.phase.is_ready() && node.lists_outputs())
-            };
+            let can_answer = |id: &NodeId| self.node(*id).is_some_and(|node| node.phase.is_ready());
             match record.phase {
                 DataPhase::Discarded => {}
                 DataPhase::Missing => holders.push((None, record)),

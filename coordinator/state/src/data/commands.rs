@@ -6,7 +6,6 @@ use muster_model::{GangPhase, ISOLATION_LABEL, NodeId, Reason};
 use super::{DataKey, DataPhase, DataRecord, DataRole, DataUpdate, NodeStorage, Place};
 use crate::command::Accepted;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::record::Node;
 use crate::state::State;
 
@@ -30,7 +29,6 @@ pub enum DataCommand {
 }
 
 pub(crate) fn decide(draft: &mut Draft<'_>, command: &DataCommand) -> Result<Accepted, Reason> {
-    draft.require(Feature::DataRecords)?;
     let state = draft.base;
     let refused =
         |key: &DataKey, reason| Reason::DataRefused { data: state.describe_data(key), reason };
@@ -141,7 +139,6 @@ fn start_move(draft: &mut Draft<'_>, key: &DataKey, targets: &[NodeId]) -> Resul
             && state.node(*id).is_some_and(|node| {
                 node.phase.is_ready()
                     && node.cordoned.is_none()
-                    && node.manages_data()
                     && node.label(ISOLATION_LABEL) == source.label(ISOLATION_LABEL)
             })
     };
@@ -176,9 +173,7 @@ fn finish_move(draft: &mut Draft<'_>, key: &DataKey, source: DataRecord, to: Nod
         }
         _ => DataRecord { node: state.name_of_place(target.place), origin, ..source.clone() },
     };
-    if matches!(key.kind, DataKind::Outputs | DataKind::Logs)
-        && draft.supports(Feature::OutputHolders)
-    {
+    if matches!(key.kind, DataKind::Outputs | DataKind::Logs) {
         let own = match key.place {
             Place::Node(node) => Some(node),
             Place::Shared => None,
@@ -213,14 +208,6 @@ fn delete(draft: &mut Draft<'_>, key: &DataKey) -> Result<(), DataRefusal> {
     }
     if let Some(job) = state.user_of_data(key) {
         return Err(DataRefusal::InUse { job: job.key.name.to_string() });
-    }
-    // An old agent deletes nothing, so its record would block the claim for ever.
-    let can_delete = state.tables().nodes.iter().any(|(id, node)| {
-        let sees = key.place == Place::Node(*id) || key.place == state.place_of(key.kind, *id);
-        sees && node.manages_data()
-    });
-    if !can_delete {
-        return Err(DataRefusal::Unavailable);
     }
     draft.set_data(key.clone(), Some(DataRecord { phase: DataPhase::Discarded, ..record.clone() }));
     Ok(())
@@ -300,11 +287,8 @@ impl State {
             return false;
         }
         match (key.kind, data.get(key).map(|record| record.role)) {
-            (DataKind::Home | DataKind::Logs, _) | (DataKind::Claim, Some(DataRole::Extra)) => true,
-            (DataKind::Outputs, _) => {
-                self.meta().level.supports(Feature::OutputHolders)
-                    && self.node(to).is_some_and(Node::lists_outputs)
-            }
+            (DataKind::Home | DataKind::Logs | DataKind::Outputs, _)
+            | (DataKind::Claim, Some(DataRole::Extra)) => true,
             (DataKind::Claim, _) if self.is_per_node(&key.namespace, &key.name) => true,
             (DataKind::Claim, Some(DataRole::Found)) => {
                 own.is_some_and(|own| own.has_files() && own.role != DataRole::Extra)
@@ -330,7 +314,7 @@ impl State {
             Place::Node(id) if self.place_of(key.kind, id) == key.place => id,
             _ => return Err(DataRefusal::Shared),
         };
-        let node = self.node(id).filter(|node| node.phase.is_ready() && node.manages_data());
+        let node = self.node(id).filter(|node| node.phase.is_ready());
         let node = node.ok_or(DataRefusal::Unavailable)?;
         if let Some(job) = self.user_of_data(key) {
             return Err(DataRefusal::InUse { job: job.key.name.to_string() });

@@ -10,7 +10,6 @@ use muster_model::{
 
 use super::{DataRole, Place};
 use crate::folder_copies::{obstacle, peer, restarts_as_gang};
-use crate::level::Feature;
 use crate::record::{Job, Node, Replica, replica_id};
 use crate::state::State;
 
@@ -25,11 +24,7 @@ impl State {
     ) -> Option<ClaimMerge> {
         let own = self.node(replica.node)?;
         let paths = writable_paths(&job.gang, claim);
-        if paths.is_empty()
-            || !restarts_as_gang(job, replica)
-            || !own.supports(Feature::ClaimMerges)
-            || self.tables().nodes.len() == 1
-        {
+        if paths.is_empty() || !restarts_as_gang(job, replica) || self.tables().nodes.len() == 1 {
             return None;
         }
 
@@ -55,7 +50,7 @@ impl State {
 
         let first = *nodes.first()?;
         let earlier = self.earlier_starts(job);
-        let obstacle = obstacle(&nodes, has_survivors, Feature::ClaimMerges).or_else(|| {
+        let obstacle = obstacle(&nodes, has_survivors).or_else(|| {
             (sharing > 0).then(|| "only some of them have their claims on shared storage".into())
         });
         // The module copies its checkpoints between the nodes, and a merge would damage them.
@@ -67,20 +62,13 @@ impl State {
                 let key = self.claim_key_on(job.key.namespace.as_str(), claim, id);
                 self.tables().data.get(&key).is_some_and(|copy| copy.role == DataRole::Extra)
             };
-            let can_copy = |node: &Node| node.supports(Feature::EarlierClaimFiles);
-            if obstacle.is_none()
-                && first.name != own.name
-                && is_extra(replica.node)
-                && can_copy(own)
-                && can_copy(first)
-            {
+            if obstacle.is_none() && first.name != own.name && is_extra(replica.node) {
                 MergeTask::Receive(peer(first))
             } else {
                 MergeTask::Record
             }
         } else if let Some(reason) = obstacle {
-            let speaker = nodes.iter().find(|node| node.supports(Feature::ClaimMerges))?;
-            if speaker.name == own.name { MergeTask::Warn { reason } } else { MergeTask::Record }
+            if first.name == own.name { MergeTask::Warn { reason } } else { MergeTask::Record }
         } else if first.name == own.name {
             let members = nodes[1..].iter().copied().map(peer).collect();
             let others =
@@ -105,7 +93,6 @@ impl State {
                 && !gang.contains(&id)
                 && let Some(node) = self.node(id)
                 && node.answers_agents()
-                && node.supports(Feature::ClaimMerges)
             {
                 peers.push(peer(node));
             }

@@ -391,7 +391,7 @@ fn record_copies(
 impl State {
     /// Whether the placement of a job depends on the records of claims.
     pub(crate) fn places_claims(&self, job: &Job) -> bool {
-        self.records_data() && job.gang.roles.iter().any(|role| !role.pod.claims().is_empty())
+        job.gang.roles.iter().any(|role| !role.pod.claims().is_empty())
     }
 
     /// The key of the copy of a claim that a node sees, whether or not it is recorded.
@@ -437,7 +437,7 @@ impl State {
             }
             let mut holders = self.holders_of_claim(namespace, name).into_iter();
             let holder = self.node(holders.find(|(_, copy)| copy.role != DataRole::Extra)?.0?)?;
-            let can_answer = holder.answers_agents() && holder.lists_outputs();
+            let can_answer = holder.answers_agents();
             let account = self.tables().namespace_accounts.get(&namespace.to_owned());
             let source = ClaimSource {
                 node: holder.name.to_string(),
@@ -455,7 +455,7 @@ impl State {
         let claims = roles_by_claim(spec);
         let node_count = self.tables().nodes.len();
         let is_gang = spec.scheduling.array.is_none() && spec.places(0) > 1;
-        if claims.is_empty() || !is_gang || node_count < 2 || !self.records_data() {
+        if claims.is_empty() || !is_gang || node_count < 2 {
             return Vec::new();
         }
         let sites = Sites::of(self);
@@ -468,8 +468,7 @@ impl State {
             let first = spec.role(roles[0]);
             let is_alone = roles.len() == 1 && first.replicas == 1;
             // A node that cannot copy the claim says so itself.
-            let is_copied = only_reads(spec, name)
-                && self.tables().nodes.iter().all(|(_, node)| node.lists_outputs());
+            let is_copied = only_reads(spec, name);
             if is_alone || is_copied || self.is_per_node(namespace.as_str(), name) {
                 continue;
             }

@@ -6,9 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::data::ClaimInputs;
-use muster_model::{
-    GangSpec, JobId, NameRule, NodeId, NodeRules, NodeTerm, Rank, RoleSpec, VolumeSource,
-};
+use muster_model::{GangSpec, JobId, NodeId, Rank, RoleSpec, VolumeSource};
 
 use super::claims::Claim;
 use super::{DataKey, DataPhase, DataRecord, DataRole, Place};
@@ -126,28 +124,11 @@ impl State {
         }
         let nodes = &self.tables().nodes;
         for (id, node) in nodes.iter() {
-            if !node.manages_data() {
-                return Some(format!("the agent of node {} is older than 0.4", node.name));
-            }
             if nodes.len() > 1 && !node.serves_files() && !self.shares_claims(*id) {
                 return Some(format!("node {} may not serve its files to others", node.name));
             }
         }
         None
-    }
-
-    /// Keeps a job away from agents older than 0.4 if they cannot run it: they would start steps
-    /// without the files that these pass on, and they supply no launcher.
-    pub(crate) fn exclude_old_agents(&self, job: &Job, rules: &mut NodeRules) {
-        let has_steps_with_files = job.gang.steps.is_some() && passes_files(&job.gang);
-        if !has_steps_with_files && !job.gang.needs_node_launcher() {
-            return;
-        }
-        for (_, node) in self.tables().nodes.iter().filter(|(_, node)| !node.manages_data()) {
-            for term in rules.affinity.get_or_insert_with(|| vec![NodeTerm::default()]) {
-                term.names.push(NameRule::IsNot(node.name.to_string()));
-            }
-        }
     }
 
     /// Returns what a node must copy into its directory of a claim for the job's current step.

@@ -6,12 +6,10 @@ use super::check_unfinished;
 use super::schedule::stale;
 use crate::command::{Accepted, CancelIndexes};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 
 pub(super) fn decide(draft: &mut Draft<'_>, cancel: &CancelIndexes) -> Result<Accepted, Reason> {
     let id = cancel.job;
-    draft.require(Feature::IndexCancellation)?;
     check_unfinished(draft, id)?;
 
     let spec = &draft.expect_job(id).gang;

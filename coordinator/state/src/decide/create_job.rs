@@ -11,7 +11,6 @@ use crate::dependencies;
 use crate::draft::Draft;
 use crate::earlier_runs;
 use crate::health::GangHealth;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::lifecycle::threads::GangThreads;
 use crate::messages;
@@ -40,7 +39,6 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     notifications::check(draft, &create.key, &create.manifest, "")?;
 
     let mut gang = create.gang.clone();
-    let unsupported = draft.restrict(&mut gang);
     let step_warning = adapt_to_agents(draft, &mut gang);
     let gang = gang.at_step(0);
     let role_count = gang.roles.len();
@@ -53,7 +51,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     };
 
     let now = draft.now;
-    let owner = draft.storable_owner(create.owner.as_ref());
+    let owner = create.owner.clone();
     let runs_as_owner = accounts::is_mapped(draft, owner.as_ref());
     draft.reserve_namespace_account(&create.key.namespace);
 
@@ -82,7 +80,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     draft.set_status(id, Some(initial_status(job_phase)));
 
     quota::check_class_quotas(draft, id)?;
-    let threads = draft.supports(Feature::FixedThreads).then(GangThreads::new);
+    let threads = Some(GangThreads::new());
     draft.set_gang(id, Some(Gang { threads, ..initial_gang(gang_phase, role_count, now) }));
 
     dependencies::declare(draft, id, &[])?;
@@ -101,9 +99,6 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     for warning in create.warnings.iter().chain(&step_warning) {
         draft.event(id, Severity::Warning, "Manifest".into(), warning.clone());
     }
-    for feature in unsupported {
-        draft.warn_unsupported(id, feature);
-    }
 
     Ok(id)
 }
@@ -113,36 +108,21 @@ fn adapt_to_agents(draft: &Draft<'_>, gang: &mut GangSpec) -> Option<String> {
     let obstacle = draft.base.copy_obstacle(gang)?;
     if needs_steps(gang) {
         return Some(format!(
-            "{obstacle}; the steps of this job pass files, so they run only on agents of 0.4, \
-             which need TLS to copy them"
+            "{obstacle}; the steps of this job pass files, and agents need TLS to copy them"
         ));
     }
     gang.flatten_steps();
     Some(format!("{obstacle}, so the initializers run in every node at each start"))
 }
 
-/// Checks the job's namespace and quotas, and the features that it needs.
+/// Checks the job's namespace and quotas.
 fn check_allowed(draft: &Draft<'_>, create: &CreateJob) -> Result<(), Reason> {
     draft.check_namespace_active(create.key.namespace.as_str())?;
     let mut new = Usage { jobs: [(create.key.kind.clone(), 1)].into(), ..Usage::default() };
     if !create.external && !create.gang.run_policy.suspend {
         new.add(&create.gang);
     }
-    draft.check_quotas(&create.key.namespace, &new)?;
-
-    if create.held {
-        draft.require(Feature::JobFinalizers)?;
-    }
-    if needs_steps(&create.gang) {
-        draft.require(Feature::JobSteps)?;
-    }
-    if create.gang.needs_node_launcher() {
-        draft.require(Feature::RayJobs)?;
-    }
-    if create.gang.is_service() {
-        draft.require(Feature::Services)?;
-    }
-    Ok(())
+    draft.check_quotas(&create.key.namespace, &new)
 }
 
 fn initial_status(phase: JobPhase) -> JobStatus {

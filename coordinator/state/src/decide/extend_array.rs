@@ -7,7 +7,6 @@ use super::schedule::{current_gang, stale};
 use crate::command::Accepted;
 use crate::data::bind_data;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::record::Gang;
 
@@ -30,17 +29,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, placement: &Placement) -> Result<Acc
     if let Err(missing_refs) = lifecycle::next_contents(draft, id) {
         return Err(stale(Wait::MissingRefs { missing_refs }.to_string()));
     }
-    let mut admission = placement.admission.clone();
-    let is_running = gang.phase == GangPhase::Running && !gang.all_exited();
-    if let Some(earlier) = &gang.admission
-        && is_running
-        && !draft.supports(Feature::SeparateAdmissions)
-    {
-        if !earlier.has_same_quota(&admission) {
-            return Err(stale(format!("the indexes of job {id} run in another queue or flavor")));
-        }
-        admission = earlier.clone();
-    }
+    let admission = placement.admission.clone();
     check_room(draft, spec, slots, &admission, Reusable::default())?;
     bind_data(draft, id, std::iter::repeat(RoleIndex(0)), slots)?;
 

@@ -8,7 +8,6 @@ use serde::Deserialize;
 
 use crate::command::PutObject;
 use crate::draft::Draft;
-use crate::level::Feature;
 
 #[derive(Deserialize)]
 struct Manifest {
@@ -25,7 +24,6 @@ struct Spec {
 
 /// Refuses a window that would have no effect.
 pub(super) fn check(draft: &Draft<'_>, put: &PutObject) -> Result<(), Reason> {
-    draft.require(Feature::MaintenanceWindows)?;
     let invalid =
         |errors| Reason::Invalid { object: format!("MaintenanceWindow {}", put.key.name), errors };
     let Manifest { spec } = serde_json::from_str(&put.json).map_err(|error| {

@@ -2,14 +2,11 @@
 //!
 //! The agent itself removes broken GPUs from the node's capacity. Other faults taint the node.
 
-use muster_model::{
-    NodeFault, NodeFaultKind, Reason, Severity, Taint, TaintEffect, Timestamp, Uid,
-};
+use muster_model::{NodeFault, NodeFaultKind, Severity, Taint, TaintEffect, Timestamp, Uid};
 
 use crate::command::{Accepted, NodeFaults, Notice};
 use crate::draft::Draft;
 use crate::health::ActiveFault;
-use crate::level::Feature;
 use crate::record::{Node, NodeTaint};
 
 /// A node with a dead port may still do useful work, so it is only avoided.
@@ -18,9 +15,8 @@ const TAINTS: [(NodeFaultKind, &str, TaintEffect); 2] = [
     (NodeFaultKind::Port, "muster.dev/network-port-fault", TaintEffect::PreferNoSchedule),
 ];
 
-pub(super) fn decide(draft: &mut Draft<'_>, report: &NodeFaults) -> Result<Accepted, Reason> {
-    draft.require(Feature::NodeFaults)?;
-    let Some(mut node) = draft.node(report.node).cloned() else { return Ok(Accepted::Done) };
+pub(super) fn decide(draft: &mut Draft<'_>, report: &NodeFaults) -> Accepted {
+    let Some(mut node) = draft.node(report.node).cloned() else { return Accepted::Done };
     let key = node.event_key();
     let uid = Uid(format!("node-{}", report.node));
     let before = std::mem::take(&mut node.faults);
@@ -41,7 +37,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, report: &NodeFaults) -> Result<Accep
 
     update_taints(&mut node, draft.now);
     draft.set_node(report.node, Some(node));
-    Ok(Accepted::Done)
+    Accepted::Done
 }
 
 fn found(fault: &NodeFault) -> Notice {

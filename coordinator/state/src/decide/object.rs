@@ -1,76 +1,29 @@
 //! Creates, updates and deletes API objects. The API server has already validated their contents.
 
 use muster_model::maintenance::MAINTENANCE_WINDOWS;
-use muster_model::notification::WEBHOOKS;
 use muster_model::{ObjectKey, Reason};
-use serde_json::Value;
 
 use super::delete_job::check_unchanged;
-use crate::accounts;
 use crate::command::{Accepted, DeleteObject, PutObject, PutStatus};
 use crate::draft::Draft;
 use crate::encryption::protect_object;
-use crate::level::Feature;
-use crate::manifest::parse;
 use crate::record::Object;
 use crate::table::Index;
 
 pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Reason> {
     let key = &put.key;
-    if accounts::is_setting(key) {
-        // An older leader would ignore it.
-        draft.require(Feature::Accounts)?;
-    }
-
-    if key.resource.ends_with(".serving.kserve.io") {
-        draft.require(Feature::Services)?;
-    }
-    if key.resource == "datasets.muster.dev" {
-        draft.require(Feature::DataSets)?;
-    }
-    if key.resource == "models.muster.dev" {
-        draft.require(Feature::ModelVersions)?;
-    }
-    if key.resource == "tensorboards.tensorboard.kubeflow.org" {
-        draft.require(Feature::Tensorboards)?;
-    }
-    if key.resource == "retentionpolicies.muster.dev" {
-        draft.require(Feature::Archive)?;
-    }
     if key.resource == MAINTENANCE_WINDOWS {
         super::maintenance_window::check(draft, put)?;
     }
-    if key.resource == WEBHOOKS {
-        draft.require(Feature::Notifications)?;
-    }
-    if put.quota.as_ref().is_some_and(|quota| !quota.class_rules.is_empty()) {
-        draft.require(Feature::Scheduling)?;
-    }
 
     let old = draft.object(key).cloned();
-    // An older leader would ignore these options, and could reuse results that are too old.
-    if !draft.supports(Feature::RunOptions)
-        && has_run_options(key, &put.json)?
-        && !old.as_ref().map_or(Ok(false), |old| has_run_options(key, &old.json))?
-    {
-        return Err(Feature::RunOptions.refusal());
-    }
-    // An older leader would go on starting trials.
-    if !draft.supports(Feature::ExperimentControls) && is_halted_experiment(key, &put.json)? {
-        return Err(Feature::ExperimentControls.refusal());
-    }
 
-    let owner = draft.storable_owner(put.owner.as_ref());
+    let owner = put.owner.clone();
     let new = match (old, put.based_on) {
         (Some(_), None) => return Err(Reason::ObjectExists { object: key.clone() }),
         (None, Some(_)) => return Err(Reason::ObjectNotFound { object: key.clone() }),
         (None, None) => {
             draft.check_namespace_active(&key.namespace)?;
-            if key.resource.ends_with(".kueue.x-k8s.io")
-                || key.resource.starts_with("schedulerconfigs.")
-            {
-                draft.require(Feature::Scheduling)?;
-            }
 
             Object {
                 uid: put.uid.clone(),
@@ -101,24 +54,6 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
     Ok(Accepted::Done)
 }
 
-/// Whether a manifest is that of a run or a schedule that needs [`Feature::RunOptions`].
-fn has_run_options(key: &ObjectKey, json: &str) -> Result<bool, Reason> {
-    if !["pipelineruns.muster.dev", "recurringruns.muster.dev"].contains(&key.resource.as_str()) {
-        return Ok(false);
-    }
-    let manifest: Value = parse(json, key)?;
-    Ok(manifest["spec"]["keepGoing"] == true || !manifest["spec"]["maxCacheAgeSeconds"].is_null())
-}
-
-/// Whether a manifest is that of an experiment that needs [`Feature::ExperimentControls`].
-fn is_halted_experiment(key: &ObjectKey, json: &str) -> Result<bool, Reason> {
-    if key.resource != "experiments.kubeflow.org" {
-        return Ok(false);
-    }
-    let manifest: Value = parse(json, key)?;
-    Ok(manifest["spec"]["suspend"] == true || manifest["spec"]["terminate"] == true)
-}
-
 /// Refuses a change that is not based on the object's current version.
 pub(super) fn check_version(
     draft: &Draft<'_>,
@@ -141,7 +76,6 @@ pub(super) fn put_status(draft: &mut Draft<'_>, put: &PutStatus) -> Result<Accep
     let not_found = || Reason::ObjectNotFound { object: key.clone() };
     let old = draft.object(key).cloned().ok_or_else(not_found)?;
     check_version(draft, key, *based_on)?;
-    draft.require(Feature::ResourceStatus)?;
     draft.set_object(key.clone(), Some(Object { status: Some(status.clone()), ..old }));
     Ok(Accepted::Done)
 }

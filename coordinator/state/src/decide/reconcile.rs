@@ -8,7 +8,6 @@ use crate::command::{
     Step,
 };
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::owners::Owned;
 use crate::record::Object;
@@ -49,7 +48,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
         start_deletion(draft, target);
     }
     if let Some(routing) = routing {
-        routes::publish(draft, key, routing)?;
+        routes::publish(draft, key, routing);
     }
 
     for FailJob { job, message } in fail {
@@ -72,7 +71,6 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     } else if seeded_bug("half_steps") && !create.is_empty() {
         // Seeded bug: the status update is dropped.
     } else if status.is_some() && *status != old.status {
-        draft.require(Feature::ResourceStatus)?;
         let status = status.clone();
         let phase = phase.clone();
         draft.set_object(key.clone(), Some(Object { status, phase, ..old }));
@@ -92,7 +90,6 @@ fn put_owned(
     if status.is_some()
         && let Some(object) = draft.object(&put.key).cloned()
     {
-        draft.require(Feature::ResourceStatus)?;
         draft.set_object(put.key.clone(), Some(Object { status: status.clone(), ..object }));
     }
     Ok(())

@@ -8,7 +8,6 @@ use muster_model::Reason;
 
 use crate::command::{Accepted, RegisterNode};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::record::{Node, NodePhase};
 
 pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<Accepted, Reason> {
@@ -46,11 +45,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<A
         agent: register.agent.clone(),
         cut_off: register.cut_off,
         peer_address: register.peer_address.clone(),
-        watch_address: if draft.supports(Feature::Watchers) {
-            register.watch_address.clone()
-        } else {
-            None
-        },
+        watch_address: register.watch_address.clone(),
         members: sorted(&register.members),
         created: old.map_or(now, |node| node.created),
         phase,

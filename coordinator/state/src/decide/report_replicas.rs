@@ -3,7 +3,7 @@
 //! orders correct it.
 
 use muster_model::{
-    Exit, ExitStatus, JobId, Progress, ReplicaId, ReplicaPhase, Severity, StartFailure, StepOutputs,
+    Exit, ExitStatus, JobId, Progress, ReplicaId, ReplicaPhase, Severity, StartFailure,
 };
 
 use crate::command::{Accepted, ReplicaReport, ReportReplicas, Reported};
@@ -11,7 +11,6 @@ use crate::cuda;
 use crate::curves;
 use crate::downloads;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::metrics;
 use crate::model_pins;
@@ -68,16 +67,12 @@ fn apply_report(draft: &mut Draft<'_>, report: &ReplicaReport) {
             return;
         }
         Reported::Progress(progress) => return set_progress(draft, id.job, progress),
-        // Shims and agents of 0.2 report outputs as metrics.
-        Reported::Metrics(metrics) if draft.expect_job(id.job).gang.has_outputs() => {
-            return set_outputs(draft, id.job, StepOutputs::from_metrics(metrics));
-        }
         Reported::Metrics(reported) => return metrics::on_reported(draft, id.job, reported),
         Reported::Curves(report) => return curves::on_reported(draft, id, report),
         Reported::Packages(found) => return package_pins::on_reported(draft, id, found),
         Reported::Software(software) => return draft.record_software(id, software),
         Reported::Run(run) => return draft.record_observation(id, run),
-        Reported::Outputs(outputs) => return set_outputs(draft, id.job, outputs.clone()),
+        Reported::Outputs(outputs) => return draft.set_outputs(id.job, Some(outputs.clone())),
         Reported::Training(report) => return training::on_reported(draft, id, report),
         Reported::Notice(text) => return record_notice(draft, id, text),
     };
@@ -92,7 +87,6 @@ fn exited(
     mut exit: Exit,
     gpu_fault: Option<&str>,
 ) -> ReplicaPhase {
-    exit.message.take_if(|_| !draft.supports_or_warn(id.job, Feature::TerminationMessages));
     if let ExitStatus::StartFailed { cause: Some(StartFailure::NeedsDownload), .. } = exit.status {
         downloads::release(draft, id.job);
         exit = Exit { status: ExitStatus::NeverStarted, after_stop: true, message: None };
@@ -114,14 +108,6 @@ fn exited(
             *cause = None;
             exit.after_stop |= cuda::try_newer_driver(draft, id, major);
         }
-
-        // The message contains the same information, so the job's owner needs no warning.
-        cause.take_if(|_| !draft.supports(Feature::TypedCauses));
-    }
-    if let ExitStatus::Evicted { reason } = &exit.status
-        && !draft.supports(Feature::Evictions)
-    {
-        exit.status = ExitStatus::Unhealthy { reason: reason.clone() };
     }
     lifecycle::faults::match_exit(draft, id, &mut exit, gpu_fault);
     ReplicaPhase::Exited { exit, at: draft.now }
@@ -141,7 +127,7 @@ fn record_notice(draft: &mut Draft<'_>, id: ReplicaId, text: &str) {
     {
         Some(earlier) => draft.repeat_event(earlier),
         None => {
-            let rank = draft.supports(Feature::TypedCauses).then_some(id.rank);
+            let rank = Some(id.rank);
             draft.rank_event(id.job, rank, Severity::Warning, EVENT_REASON.into(), message);
         }
     }
@@ -156,14 +142,6 @@ fn set_serving(draft: &mut Draft<'_>, id: ReplicaId, serving: bool) {
             let status = JobStatus { program_streak: 0, ..status.clone() };
             draft.set_status(id.job, Some(status));
         }
-    }
-}
-
-fn set_outputs(draft: &mut Draft<'_>, job: JobId, outputs: StepOutputs) {
-    if draft.supports(Feature::StepOutputs) {
-        draft.set_outputs(job, Some(outputs));
-    } else {
-        metrics::on_reported(draft, job, &outputs.into_metrics());
     }
 }
 

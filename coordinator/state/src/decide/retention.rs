@@ -1,25 +1,23 @@
 //! Archives or deletes jobs and objects that ended long ago.
 
-use muster_model::{JobId, Reason};
+use muster_model::JobId;
 
 use super::reconcile;
 use crate::command::{Accepted, Expire};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::owners::Owned;
 
 /// The rest of the jobs is left for another command once this many records have changed, so that
 /// the changes fit into an entry.
 const MAX_RECORDS: usize = 10_000;
 
-pub(super) fn archive(draft: &mut Draft<'_>, jobs: &[JobId]) -> Result<Accepted, Reason> {
-    draft.require(Feature::Archive)?;
+pub(super) fn archive(draft: &mut Draft<'_>, jobs: &[JobId]) -> Accepted {
     for job in jobs {
         if draft.size() < MAX_RECORDS {
             draft.archive_job(*job);
         }
     }
-    Ok(Accepted::Done)
+    Accepted::Done
 }
 
 pub(super) fn expire(draft: &mut Draft<'_>, expire: &Expire) -> Accepted {

@@ -6,14 +6,12 @@ use super::check_unfinished;
 use super::schedule::stale;
 use crate::command::{Accepted, ExtendTimeLimit};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::record::JobStatus;
 use crate::run_time::TimeExtension;
 
 pub(super) fn extend(draft: &mut Draft<'_>, extend: &ExtendTimeLimit) -> Result<Accepted, Reason> {
     let ExtendTimeLimit { job, based_on, total, is_granted } = *extend;
-    draft.require(Feature::TimeExtensions)?;
     check_unfinished(draft, job)?;
     let status = draft.expect_status(job);
     if status.extension != based_on {

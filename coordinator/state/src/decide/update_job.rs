@@ -12,7 +12,6 @@ use crate::accounts;
 use crate::command::UpdateJob;
 use crate::dependencies;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::manifest::parse;
 use crate::messages;
@@ -51,19 +50,17 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     let is_final = draft.expect_status(id).phase.is_final();
     job.gang.run_policy = new.clone();
     // The scheduling policy may change at any time, and applies to the job's next placement.
-    let scheduling = storable_scheduling(draft, id, &update.gang);
     let array = job.gang.scheduling.array;
     let old_scheduling = std::mem::replace(
         &mut job.gang.scheduling,
-        SchedulingPolicy { array, ..scheduling.clone() },
+        SchedulingPolicy { array, ..update.gang.scheduling.clone() },
     );
-    let requested = GangSpec { scheduling, ..update.gang.clone() };
-    if is_final && (!old.suspend && new.suspend || job.gang != requested) {
+    if is_final && (!old.suspend && new.suspend || job.gang != update.gang) {
         return Err(Reason::Finished { job: job.key });
     }
 
     let is_active = !old.suspend && !new.suspend && !job.external;
-    let is_scaled = update_gang(draft, &mut job, &update.gang, &requested, is_active)?;
+    let is_scaled = update_gang(draft, &mut job, &update.gang, is_active)?;
     let stored = draft.base.job(id).map_or(&update.gang, |stored| &stored.gang);
     lifecycle::align_steps(draft, &mut job, stored, step);
     if old.suspend && !new.suspend && !job.external {
@@ -185,9 +182,6 @@ fn check_allowed(draft: &Draft<'_>, job: &Job, update: &UpdateJob) -> Result<(),
     if job.deleting.is_some() && (update.spec_changed || !job.held) {
         return Err(Reason::BeingDeleted { job: job.key.clone() });
     }
-    if update.held && !job.held {
-        draft.require(Feature::JobFinalizers)?;
-    }
 
     let version = draft.base.tables_of(job.id).jobs.version(&job.id).unwrap_or_default();
     if version != update.based_on {
@@ -202,18 +196,17 @@ fn check_allowed(draft: &Draft<'_>, job: &Job, update: &UpdateJob) -> Result<(),
     Ok(())
 }
 
-/// Scales or replaces the job's gang, and returns whether it was scaled. `requested` is `new` with
-/// the scheduling policy that can be stored. Only an active job counts against quotas.
+/// Scales or replaces the job's gang, and returns whether it was scaled. Only an active job counts
+/// against quotas.
 fn update_gang(
-    draft: &mut Draft<'_>,
+    draft: &Draft<'_>,
     job: &mut Job,
     new: &GangSpec,
-    requested: &GangSpec,
     is_active: bool,
 ) -> Result<bool, Reason> {
     let throttled = GangSpec { parallelism: new.parallelism, ..job.gang.clone() };
     let is_array = job.gang.scheduling.array.is_some() && new.parallelism.is_some();
-    if is_array && throttled == *requested {
+    if is_array && throttled == *new {
         if is_active && throttled != job.gang {
             draft.check_quotas(&job.key.namespace, &Usage::growth(&job.gang, &throttled))?;
         }
@@ -222,20 +215,14 @@ fn update_gang(
     }
 
     let scaled = GangSpec { elastic: new.elastic.clone(), ..job.gang.clone() };
-    let is_scaled = job.gang != scaled && scaled == *requested;
-    if job.gang.elastic != new.elastic {
-        draft.require(Feature::ElasticScaling)?;
-    }
+    let is_scaled = job.gang != scaled && scaled == *new;
 
     if is_scaled {
         if is_active {
             draft.check_quotas(&job.key.namespace, &Usage::growth(&job.gang, &scaled))?;
         }
         job.gang = scaled;
-    } else if job.gang != *requested {
-        if needs_steps(new) {
-            draft.require(Feature::JobSteps)?;
-        }
+    } else if job.gang != *new {
         job.gang =
             replacement_gang(draft, job.id, &job.gang, new).ok_or_else(|| still_stopping(job))?;
     }
@@ -249,34 +236,22 @@ fn update_metadata(draft: &Draft<'_>, job: &mut Job, update: &UpdateJob) {
     }
     job.held = update.held;
 
-    let owner = draft.storable_owner(update.owner.as_ref());
+    let owner = update.owner.clone();
     if owner.is_some() && owner != job.owner {
         job.runs_as_owner = accounts::is_mapped(draft, owner.as_ref());
         job.owner = owner;
     }
 }
 
-/// Returns what every member can read of a gang's scheduling policy, and warns about the rest.
-fn storable_scheduling(draft: &mut Draft<'_>, id: JobId, gang: &GangSpec) -> SchedulingPolicy {
-    let mut gang = gang.clone();
-    if draft.restrict(&mut gang).contains(&Feature::SchedulingRequests) {
-        draft.warn_unsupported(id, Feature::SchedulingRequests);
-    }
-    gang.scheduling
-}
-
 /// Returns the gang that replaces a suspended job's gang, or `None` while old replicas remain. With
 /// limited parallelism, replicas that have succeeded still count.
 fn replacement_gang(
-    draft: &mut Draft<'_>,
+    draft: &Draft<'_>,
     id: JobId,
     old: &GangSpec,
     new: &GangSpec,
 ) -> Option<GangSpec> {
     let mut gang = new.clone();
-    for feature in draft.restrict(&mut gang) {
-        draft.warn_unsupported(id, feature);
-    }
     // Initializers stay in every replica while their files might not reach a node.
     if old.steps.is_none() && !needs_steps(&gang) && draft.base.copy_obstacle(&gang).is_some() {
         gang.flatten_steps();

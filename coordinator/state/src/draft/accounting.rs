@@ -11,7 +11,6 @@ use muster_model::{
 use super::{Draft, Overlay};
 use crate::array::{IndexPhase, IndexStop};
 use crate::change::Change;
-use crate::level::Feature;
 use crate::record::{Job, Replica};
 use crate::usage::{Allocation, EndReason, Period, SummaryKey, UsageId, UsageRecord, UsageSummary};
 
@@ -53,9 +52,6 @@ struct Ledger<'d, 'a> {
 
 /// Returns the changes of the ledger that follow from a draft.
 pub(super) fn changes(draft: &Draft<'_>) -> Vec<Change> {
-    if !draft.supports(Feature::Usage) {
-        return Vec::new();
-    }
     let tables = draft.base.tables();
     let mut ledger = Ledger {
         draft,
@@ -81,20 +77,14 @@ pub(super) fn changes(draft: &Draft<'_>) -> Vec<Change> {
     changes
 }
 
-/// Returns the changed holdings in the order of replicas. When an upgrade turns the ledger on, all
-/// holdings are new.
+/// Returns the changed holdings in the order of replicas.
 fn moves(draft: &Draft<'_>) -> Vec<Move> {
-    let was_on = draft.base.meta().level.supports(Feature::Usage);
     let move_of = |id: &ReplicaId| {
-        let old = if was_on { Holding::of(draft.base.replica(*id)) } else { None };
+        let old = Holding::of(draft.base.replica(*id));
         let new = Holding::of(draft.replica(*id));
         (old != new).then_some(Move { id: *id, old, new })
     };
-    if was_on {
-        draft.replicas.changed.keys().filter_map(move_of).collect()
-    } else {
-        draft.replicas.base.iter().filter_map(|(id, _)| move_of(id)).collect()
-    }
+    draft.replicas.changed.keys().filter_map(move_of).collect()
 }
 
 /// The rate of one replica of each role.

@@ -6,7 +6,6 @@ use muster_model::observation::{MAX_LISTED, Output};
 use muster_model::{JobId, Rank, ReplicaId};
 
 use super::Draft;
-use crate::level::Feature;
 use crate::record::Job;
 use crate::run_paths::Overwritten;
 use crate::run_records::{ObservedRun, Provenance};
@@ -17,21 +16,13 @@ const MAX_NOTIFIED_RUNS: usize = 100;
 
 impl Draft<'_> {
     pub(crate) fn record_observation(&mut self, id: ReplicaId, run: &ObservedRun) {
-        if id.rank != Rank(0) || !self.supports(Feature::Observations) {
+        if id.rank != Rank(0) {
             return;
         }
         let mut record = self.provenance(id.job);
         self.release_value(record.observation.take());
-        let mut observation = run.observation.clone();
-        if !self.supports(Feature::InputDigests) {
-            observation.inputs.clear();
-        }
-        if self.supports(Feature::SharedOutputs) {
-            record.observer = self.replica(id).map(|replica| replica.node);
-        } else if let Some(outputs) = &mut observation.outputs {
-            outputs.retain(|output| output.link.is_none());
-        }
-        record.observation = self.share_value(&observation);
+        record.observer = self.replica(id).map(|replica| replica.node);
+        record.observation = self.share_value(&run.observation);
         if run.code.is_some() {
             record.observed_code.clone_from(&run.code);
         }
@@ -54,9 +45,6 @@ impl Draft<'_> {
     pub(crate) fn record_rivals(&mut self, id: JobId) {
         let job = self.expect_job(id).clone();
         let Some(folder) = job.folder_in_place() else { return };
-        if !self.supports(Feature::Observations) {
-            return;
-        }
 
         // Nothing tells which of its paths an unobserved run writes again.
         if self.observing_node(&job).is_none() {
@@ -84,8 +72,7 @@ impl Draft<'_> {
 
     fn observing_node(&self, job: &Job) -> Option<muster_model::NodeId> {
         let replica = self.replica(ReplicaId { job: job.id, rank: Rank(0) })?;
-        let is_observed = job.gang.role(replica.role).pod.is_observed_in_place()
-            && self.base.node(replica.node)?.supports(Feature::Observations);
+        let is_observed = job.gang.role(replica.role).pod.is_observed_in_place();
         is_observed.then_some(replica.node)
     }
 
@@ -95,10 +82,8 @@ impl Draft<'_> {
         let job = self.expect_job(id).clone();
         let base = self.base;
         // A private run names what it writes through links as a run in place does.
-        let has_private_runs = self.supports(Feature::SharedOutputs);
         let is_in_folder = |job: &Job| {
-            job.folder_in_place().is_some()
-                || has_private_runs && (job.id == id || base.ended_run(job.id).is_some())
+            job.folder_in_place().is_some() || job.id == id || base.ended_run(job.id).is_some()
         };
         if !is_in_folder(&job) {
             return;

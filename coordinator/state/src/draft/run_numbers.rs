@@ -3,7 +3,6 @@
 use muster_model::{JobId, JobKey, RunNumber};
 
 use super::Draft;
-use crate::level::Feature;
 use crate::owners::Owned;
 
 /// Programs that generate names would otherwise fill the state.
@@ -26,8 +25,7 @@ impl Draft<'_> {
     pub(super) fn retire_run_number(&mut self, id: JobId) {
         let Some(job) = self.job(id) else { return };
         let number = Some(job.run_number());
-        if !self.supports(Feature::RunNumbers)
-            || !self.base.owners_of(&Owned::Job(id)).is_empty()
+        if !self.base.owners_of(&Owned::Job(id)).is_empty()
             || self.last_deleted_run(&job.key) >= number
         {
             return;

@@ -10,7 +10,6 @@ use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Draft;
-use crate::level::Feature;
 use crate::run_records::{MarkRun, RecordCode, ReplacedInputs, SharedValue};
 
 /// Larger values are not recorded. This is enough for 2,000 packages.
@@ -35,9 +34,6 @@ impl Draft<'_> {
     /// Does nothing if the job has been deleted meanwhile.
     pub(crate) fn record_code(&mut self, command: &RecordCode) {
         let Some(job) = self.base.job_by_uid(&command.job) else { return };
-        if !self.supports(Feature::RunRecords) {
-            return;
-        }
         let mut record = self.provenances.get(job).cloned().unwrap_or_default();
         self.release_value(record.left_out.take());
         record.left_out = self.share_value(&command.left_out);
@@ -55,7 +51,6 @@ impl Draft<'_> {
     }
 
     pub(crate) fn mark_run(&mut self, command: &MarkRun) -> Result<(), Reason> {
-        self.require(Feature::RunMarks)?;
         let job = self.base.job_by_uid(&command.uid);
         // A mark cannot take back a deletion that has begun.
         let job =
@@ -73,16 +68,14 @@ impl Draft<'_> {
     pub(crate) fn record_software(&mut self, id: ReplicaId, software: &Software) {
         let gang = &self.expect_job(id.job).gang;
         let is_measured = gang.measured_rank() == id.rank && gang.step() == gang.main_step();
-        if !is_measured || !self.supports(Feature::RunRecords) {
+        if !is_measured {
             return;
         }
         let mut record = self.provenances.get(id.job).cloned().unwrap_or_default();
         self.release_value(record.software.take());
         record.software = self.share_value(&Software { settings: None, ..software.clone() });
         // A restarted program reports its software before it has parsed anything.
-        if let Some(settings) = &software.settings
-            && self.supports(Feature::ParsedSettings)
-        {
+        if let Some(settings) = &software.settings {
             self.release_value(record.settings.take());
             record.settings = self.share_value(settings);
         }
@@ -107,7 +100,7 @@ impl Draft<'_> {
     pub(crate) fn record_opened_generation(&mut self, job: JobId) {
         let spec = &self.expect_job(job).gang;
         let is_training = spec.step() == spec.main_step() && !spec.is_service();
-        if !is_training || !self.supports(Feature::RunRecords) {
+        if !is_training {
             return;
         }
         let mut record = self.provenances.get(job).cloned().unwrap_or_default();
@@ -121,7 +114,7 @@ impl Draft<'_> {
         let Some((old_job, old_gang)) = self.base.job(job).zip(self.base.gang(job)) else { return };
         let is_unchanged = pods(&old_job.gang).eq(pods(&self.expect_job(job).gang))
             && old_gang.downloads.pins == self.expect_gang(job).downloads.pins;
-        if is_unchanged || !self.supports(Feature::RunRecords) {
+        if is_unchanged {
             return;
         }
         let Some(mut before) = self.base.current_inputs(job) else { return };

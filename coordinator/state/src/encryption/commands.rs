@@ -7,7 +7,6 @@ use super::records::{encrypt_contents, encrypt_object};
 use super::{Encryption, EncryptionPhase, KeyId, Protected as _};
 use crate::command::Accepted;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 
 /// How many former keys are remembered for members that were away while they were replaced.
@@ -32,18 +31,17 @@ pub(crate) fn decide(
     command: &EncryptionCommand,
 ) -> Result<Accepted, Reason> {
     match command {
-        EncryptionCommand::UseKey { key, replaces } => use_key(draft, key, replaces.as_ref())?,
+        EncryptionCommand::UseKey { key, replaces } => use_key(draft, key, replaces.as_ref()),
         EncryptionCommand::Rewrite => rewrite(draft)?,
         EncryptionCommand::EvictUnreadable => evict_unreadable(draft),
     }
     Ok(Accepted::Done)
 }
 
-fn use_key(draft: &mut Draft<'_>, key: &KeyId, replaces: Option<&KeyId>) -> Result<(), Reason> {
-    draft.require(Feature::Encryption)?;
+fn use_key(draft: &mut Draft<'_>, key: &KeyId, replaces: Option<&KeyId>) {
     let old = draft.encryption();
     if old.map(|old| &old.key) != replaces {
-        return Ok(());
+        return;
     }
 
     let mut former_keys = old.map(|old| old.former_keys.clone()).unwrap_or_default();
@@ -53,7 +51,6 @@ fn use_key(draft: &mut Draft<'_>, key: &KeyId, replaces: Option<&KeyId>) -> Resu
     }
     let phase = EncryptionPhase::Rewriting;
     draft.set_encryption(Encryption { key: key.clone(), since: draft.now, former_keys, phase });
-    Ok(())
 }
 
 fn rewrite(draft: &mut Draft<'_>) -> Result<(), Reason> {

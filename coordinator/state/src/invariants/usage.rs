@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use muster_model::{JobId, UsageRate};
 
 use super::{Violation, violated};
-use crate::level::Feature;
 use crate::state::State;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -21,9 +20,8 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
     };
     let mut held = BTreeMap::new();
     let mut counted = BTreeMap::new();
-    let is_on = state.meta().level.supports(Feature::Usage);
     let replicas = state.tables().replicas.iter();
-    for (id, replica) in replicas.filter(|(_, replica)| is_on && replica.holds_resources) {
+    for (id, replica) in replicas.filter(|(_, replica)| replica.holds_resources) {
         if let Some(role) = state.job(id.job).map(|job| job.gang.role(replica.role)) {
             add(&mut held, id.job, 1, UsageRate::of(&role.pod.request(), role.gpu_share()));
         }

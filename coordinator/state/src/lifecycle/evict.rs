@@ -16,7 +16,6 @@ use muster_model::{
 use super::{array, placement, set_condition, set_job_phase, stop};
 use crate::downloads;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::messages;
 use crate::record::{Gang, Node, Replica, TimerKind, admitted_rules};
 use crate::training::LocalCheckpoints;
@@ -132,8 +131,7 @@ pub(crate) fn evict_unstarted(draft: &mut Draft<'_>, id: ReplicaId, reason: Stri
     if draft.replica(id).is_some_and(|replica| replica.index.is_some()) {
         return array::evict(draft, &[id], &reason, None);
     }
-    if draft.expect_gang(id.job).phase == GangPhase::Preparing && draft.supports(Feature::Downloads)
-    {
+    if draft.expect_gang(id.job).phase == GangPhase::Preparing {
         downloads::edit(draft, id.job, |downloads| downloads.spent_generations += 1);
     }
     evict(draft, id.job, reason, None);

@@ -5,7 +5,6 @@ use muster_model::{
 };
 
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::messages;
 use crate::record::{FailedGeneration, JobStatus};
 
@@ -42,9 +41,6 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
     let Some(failure) = gang.failure.as_ref() else {
         return;
     };
-    if !draft.supports(Feature::FailureHistory) {
-        return;
-    }
 
     let first = messages::blamed_fault(draft, job, failure);
     let mut status = draft.expect_status(job).clone();

@@ -9,7 +9,6 @@ use muster_model::{
 use super::{array, generation, moves, repair, restart, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
 use crate::health::{ActiveFault, GangHealth, MatchedFault};
-use crate::level::Feature;
 use crate::messages;
 use crate::record::Failure;
 
@@ -39,7 +38,7 @@ pub(crate) fn match_exit(
             | GangPhase::Stopping { next: AfterStop::EvaluateFailure }
     );
     let has_succeeded = exit.status.is_success() && !exit.after_stop;
-    if !may_fail || has_succeeded || !draft.supports(Feature::NodeFaults) {
+    if !may_fail || has_succeeded {
         return;
     }
     if seeded_bug("blame_jobs_for_faults") {
@@ -153,9 +152,7 @@ pub(crate) fn vacate(draft: &mut Draft<'_>, id: ReplicaId, fault: &str) {
         return draft.event(job, Severity::Warning, "NodeFault".into(), message);
     }
 
-    if draft.supports(Feature::NodeFaults) {
-        edit_health(draft, job, |health| health.is_vacating = true);
-    }
+    edit_health(draft, job, |health| health.is_vacating = true);
     let message = format!(
         "{reason}. The gang saves, stops and starts again on healthy hardware; this does not count \
          as a failure."

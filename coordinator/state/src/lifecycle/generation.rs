@@ -11,7 +11,6 @@ use crate::data;
 use crate::downloads;
 use crate::draft::Draft;
 use crate::encryption::protect_contents;
-use crate::level::Feature;
 use crate::outputs;
 use crate::record::{
     EarlierStarts, OpenRendezvous, Replica, RoleTally, Survivor, TimerKind, replica_id,
@@ -43,9 +42,7 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     let mut gang = draft.expect_gang(job).clone();
     let used = draft.training(job).and_then(training::Training::used_generation);
     gang.generation = gang.generation.max(used.unwrap_or_default()).next();
-    if let Some(latest) = gang.opened.take()
-        && draft.supports(Feature::RestartHistory)
-    {
+    if let Some(latest) = gang.opened.take() {
         let first = gang.earlier_starts.map_or(latest, |earlier| earlier.first);
         gang.earlier_starts = Some(EarlierStarts { first, latest });
     }
@@ -86,9 +83,7 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
 /// then no longer read.
 fn track_nodes(draft: &mut Draft<'_>, job: JobId) {
     let mut roles = draft.expect_job(job).gang.roles.iter();
-    if !roles.any(|role| role.pod.options().folder().is_some())
-        || !draft.supports(Feature::NodeHistory)
-    {
+    if !roles.any(|role| role.pod.options().folder().is_some()) {
         return;
     }
     let replicas = draft.replica_ids(job).into_iter();

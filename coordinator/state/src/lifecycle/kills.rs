@@ -5,7 +5,6 @@ use muster_model::{Cause, ExitStatus, JobId, Millis};
 
 use super::failures;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::record::{Failure, JobStatus};
 use crate::training;
 
@@ -20,7 +19,7 @@ const MAX_UNREQUESTED_RUNS: u32 = 20;
 /// Returns [`JobStatus::kill_streak`] after the failure of the current generation.
 pub(super) fn streak_after(draft: &Draft<'_>, job: JobId, failure: &Failure) -> u32 {
     let is_short = failures::run_time(draft, job).is_none_or(|lasted| lasted < SHORT_RUN);
-    if !is_short || has_progress(draft, job) || !draft.supports(Feature::RestartHistory) {
+    if !is_short || has_progress(draft, job) {
         return 0;
     }
     draft.expect_status(job).kill_streak.saturating_add(is_kill(&failure.status).into())

@@ -5,7 +5,6 @@ use muster_model::{Cause, ExitStatus, JobId, NodeId, ReplicaId, Severity};
 
 use super::faults::edit_health;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::record::{Failure, Node};
 use crate::training::LocalCheckpoints;
 
@@ -18,7 +17,7 @@ pub(super) fn after_failure(draft: &mut Draft<'_>, job: JobId, failure: &Failure
     let Some(replica) = draft.replica(id) else { return };
     let uses_gpus = draft.expect_job(job).gang.role(replica.role).uses_gpus();
     let has_not_started = matches!(failure.status, ExitStatus::StartFailed { .. });
-    if !(uses_gpus || has_not_started) || !draft.supports(Feature::NodeFaults) {
+    if !(uses_gpus || has_not_started) {
         return;
     }
 

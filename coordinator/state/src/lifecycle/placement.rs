@@ -7,7 +7,6 @@ use muster_model::{
 use super::settle::settle;
 use super::{array, repair, set_gang_phase, set_job_phase, steps};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::messages;
 use crate::record::{Job, Replica, RoleTally, replica_id};
 use crate::training::LocalCheckpoints;
@@ -50,8 +49,7 @@ pub(crate) fn next_attempt(draft: &mut Draft<'_>, job: JobId, spec: GangSpec) ->
     let mut gang = draft.expect_gang(job).clone();
     gang.attempt = crate::restore::unused_attempt(draft, job, gang.attempt.next());
     let wants_preflight = |role: &RoleSpec| role.pod.options().preflight();
-    gang.awaits_preflight =
-        spec.roles.iter().any(wants_preflight) && draft.supports_or_warn(job, Feature::Preflight);
+    gang.awaits_preflight = spec.roles.iter().any(wants_preflight);
     let fence = gang.fence();
     draft.set_gang(job, Some(gang));
     if spec.size() != draft.expect_job(job).gang.size() {

@@ -8,7 +8,6 @@ use muster_model::{
 use super::settle::settle;
 use super::{array, failures, faults, finish, placement, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::messages;
 use crate::record::{Failure, Replica, Survivor};
 use crate::training;
@@ -61,7 +60,7 @@ fn keeps_slot(draft: &Draft<'_>, job: JobId, phase: &ReplicaPhase) -> bool {
     match draft.expect_gang(job).phase {
         GangPhase::Draining { .. }
         | GangPhase::Stopping { next: AfterStop::Release | AfterStop::Requeue } => false,
-        GangPhase::Running if phase.is_success() && draft.supports(Feature::Arrays) => {
+        GangPhase::Running if phase.is_success() => {
             let spec = &draft.expect_job(job).gang;
             spec.is_service()
                 || spec.parallelism.is_some()

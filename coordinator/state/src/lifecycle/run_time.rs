@@ -8,7 +8,6 @@ use muster_model::{JobId, JobPhase, Millis, Timestamp};
 
 use super::{array, finish};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::record::{JobStatus, TimerKind};
 use crate::run_time::{RunTime, deadline};
 
@@ -19,10 +18,8 @@ pub(crate) fn activate(draft: &mut Draft<'_>, job: JobId) {
     if !draft.expect_job(job).gang.is_own_replica() {
         status.started = Some(draft.now);
     }
-    if draft.supports(Feature::RunTime) {
-        let earlier = status.run_time.map_or(Millis(0), |run_time| run_time.total(draft.now));
-        status.run_time = Some(RunTime { earlier, since: None, before_resume: earlier });
-    }
+    let earlier = status.run_time.map_or(Millis(0), |run_time| run_time.total(draft.now));
+    status.run_time = Some(RunTime { earlier, since: None, before_resume: earlier });
     draft.set_status(job, Some(status));
     update(draft, job);
 }
@@ -71,7 +68,7 @@ pub(crate) fn skip_since(draft: &mut Draft<'_>, job: JobId, from: Timestamp) {
 /// `was_running` tells which.
 pub(super) fn adopt(draft: &mut Draft<'_>, job: JobId, was_running: bool) {
     let status = draft.expect_status(job);
-    if status.run_time.is_none() && draft.supports(Feature::RunTime) {
+    if status.run_time.is_none() {
         // It is not known how long the job had waited, so its present deadline stays the limit.
         let since = if was_running { status.started } else { None };
         let run_time = Some(RunTime { since, ..RunTime::default() });
@@ -83,7 +80,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, job: JobId, was_running: bool) {
 /// Fails a job that has reached its time limit, unless the timer is one that version 0.2 set for a
 /// job that still waits.
 pub(crate) fn timer_fired(draft: &mut Draft<'_>, job: JobId) {
-    if is_running(draft, job) || !draft.supports(Feature::RunTime) {
+    if is_running(draft, job) {
         finish::deadline_passed(draft, job);
     } else {
         adopt(draft, job, false);

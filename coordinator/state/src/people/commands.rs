@@ -8,7 +8,6 @@ use super::credentials::{self, IssueCredential};
 use super::{Person, ProviderLink, removal};
 use crate::command::Accepted;
 use crate::draft::Draft;
-use crate::level::Feature;
 
 /// Limits the size of the state. Removed people count, because their records stay.
 const MAX_PEOPLE: usize = 200_000;
@@ -43,7 +42,6 @@ pub struct PersonChange {
 }
 
 pub(crate) fn decide(draft: &mut Draft<'_>, command: &PersonCommand) -> Result<Accepted, Reason> {
-    draft.require(Feature::People)?;
     let people = draft.base.people();
     match command {
         PersonCommand::Add(change) => {

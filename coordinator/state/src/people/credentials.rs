@@ -8,7 +8,6 @@ use muster_model::{
 use super::commands::{new_person, new_record, storable_groups};
 use super::{Holder, People, Person, ProviderLink};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::record::{Token, TokenPurpose};
 
 /// How many expired tokens a new credential removes. It keeps the entry of a sign-in small.
@@ -180,7 +179,7 @@ fn sign_in(
     };
     person.link = ProviderLink::Linked(claims.identity.clone());
     person.provider_groups = storable_groups(&person.name, claims.groups.iter())?;
-    person.signed_in = draft.supports(Feature::SignInTimes).then_some(draft.now);
+    person.signed_in = Some(draft.now);
     draft.set_person(id, person);
     Ok(id)
 }
@@ -296,9 +295,6 @@ pub(crate) fn adopt(draft: &mut Draft<'_>, id: &TokenId) {
     let Some(token) = draft.token(id).filter(|token| token.holder.is_none()) else { return };
     // The names of service accounts are not valid for people.
     let Some(Ok(name)) = id.user_token_name().map(PersonName::new) else { return };
-    if !draft.supports(Feature::People) {
-        return;
-    }
 
     let token = token.clone();
     let person = match draft.base.people().named(name.as_str()) {

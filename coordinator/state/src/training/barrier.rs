@@ -9,7 +9,6 @@ use muster_model::{
 use super::ranks::Ranks;
 use super::record::{Barrier, Deferred};
 use super::{Edit, timeline};
-use crate::level::Feature;
 
 impl Edit<'_, '_> {
     pub(super) fn on_saved(&mut self, rank: Rank, ack: &Ack, weights: Finiteness) {
@@ -29,8 +28,6 @@ impl Edit<'_, '_> {
 
         let size = self.size();
         let until = self.draft.now.plus(self.training.settings.timeout);
-        let is_stored = self.draft.supports(Feature::FiniteCheckpoints);
-        let weights = if is_stored { weights } else { Finiteness::Unknown };
         let new = Barrier {
             checkpoint,
             arrived: Ranks::default(),

@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Edit, Training, edit};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::own_checkpoints::takes_turns;
 use crate::record::{Node, Survivor};
 
@@ -75,7 +74,7 @@ pub(crate) fn record_failed_hand_over(draft: &mut Draft<'_>, job: JobId) -> bool
     let source = |id: &NodeId| draft.base.node_with_files(draft.expect_job(job), *id);
     let sources: BTreeSet<NodeId> = holders.nodes.iter().map(source).collect();
     let failed = &sources - &gang;
-    if failed.is_subset(&holders.failed_sources) || !draft.supports(Feature::OutputHolders) {
+    if failed.is_subset(&holders.failed_sources) {
         return false;
     }
 
@@ -225,10 +224,9 @@ impl<'d> LocalCheckpoints<'d> {
         let mut replicas = ids.filter_map(|id| self.draft.replica(id));
         let mut nodes = self.draft.base.tables().nodes.iter();
         self.is_in_copies
-            && self.draft.supports(Feature::OutputHolders)
             && !takes_turns(self.draft.expect_job(self.job))
             && replicas.all(|replica| replica.survivor == Survivor::No)
-            && nodes.all(|(_, node)| node.lists_outputs() && node.serves_files())
+            && nodes.all(|(_, node)| node.serves_files())
     }
 
     /// Whether these nodes have all shards of some checkpoint.

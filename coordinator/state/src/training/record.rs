@@ -145,6 +145,13 @@ impl Training {
         self.kept.iter().rfind(|checkpoint| checkpoint.damage.is_none())
     }
 
+    /// Like [`Self::order`], with the current training, for a job that may have no record yet.
+    pub(crate) fn order_of(training: Option<&Self>) -> TrainingOrder {
+        let current = training.map_or_else(|| Self::default().current(), Self::current);
+        let order = training.map(Self::order).unwrap_or_default();
+        TrainingOrder { is_extended: true, current: Some(current), ..order }
+    }
+
     /// Returns the order that all replicas receive.
     pub fn order(&self) -> TrainingOrder {
         let damage = self.kept.last().and_then(|newest| newest.damage.clone());
@@ -161,8 +168,7 @@ impl Training {
             open: self.barrier.as_ref().map(|open| open.checkpoint),
             closed: self.closed.clone(),
             deferred: self.deferred.map(|deferred| deferred.checkpoint),
-            // This depends on the cluster, not on the job.
-            is_extended: false,
+            is_extended: true,
             pinned: self.pinned(),
             last_pin: self.last_pin,
             request: self.request.as_ref().map(|request| SaveRequest {

@@ -10,7 +10,6 @@ use muster_model::{
 use super::ranks::Ranks;
 use super::record::{Arrivals, Request, SaveOutcome, Stage};
 use super::{Edit, interval, timeline};
-use crate::level::Feature;
 
 /// Timeout for collecting the offers of all ranks.
 const OFFER_TIMEOUT: Millis = Millis(20_000);
@@ -31,7 +30,7 @@ impl Edit<'_, '_> {
     fn begin_request(&mut self) {
         let stage = Stage::Offering { arrived: Ranks::default(), greatest: TrainingStep(0) };
         self.training.requested = self.training.requested.next();
-        let arrivals = self.draft.supports(Feature::ExtendedCheckpoints).then(Arrivals::default);
+        let arrivals = Some(Arrivals::default());
         let until = self.draft.now.plus(OFFER_TIMEOUT);
         self.training.request = Some(Request { stage, until, arrivals });
     }

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::record::Verification;
 use super::{Edit, Training, edit};
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::state::State;
 
@@ -35,9 +34,9 @@ pub(super) enum Search {
 }
 
 impl State {
-    /// Whether a job comes from a backup, and the cluster can record a search for its checkpoints.
+    /// Whether a job comes from a backup, and may therefore have checkpoints that its record lacks.
     pub(crate) fn can_search_checkpoints(&self, job: JobId) -> bool {
-        job.0 < self.epoch() && self.meta().level.supports(Feature::CheckpointSearch)
+        job.0 < self.epoch()
     }
 }
 
@@ -69,20 +68,13 @@ impl Edit<'_, '_> {
     /// Returns the cluster's epoch if the job comes from a backup.
     fn restored_epoch(&self) -> Option<u64> {
         let first_job = self.draft.restore_point()?.first_job;
-        let is_restored = self.job < first_job && self.draft.supports(Feature::CheckpointSearch);
+        let is_restored = self.job < first_job;
         is_restored.then_some(first_job.0)
     }
 
     pub(super) fn begin_search(&mut self) {
         let is_due = self.restored_epoch() > self.training.searched_epoch;
-        self.training.search = (is_due && self.can_agents_search()).then_some(Search::Open);
-    }
-
-    /// The processes on an older agent would not wait, and so resume from another checkpoint.
-    fn can_agents_search(&self) -> bool {
-        let ids = self.draft.replica_ids(self.job).into_iter();
-        let mut nodes = ids.filter_map(|id| self.draft.node(self.draft.replica(id)?.node));
-        nodes.all(|node| node.supports(Feature::CheckpointSearch))
+        self.training.search = is_due.then_some(Search::Open);
     }
 
     /// Takes the list of checkpoints as complete until the next restore.

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use super::ranks::name;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::messages;
 
 /// Limit for the stored generations. Older ones still count towards the goodput.
@@ -188,11 +187,8 @@ pub(super) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
         if id.rank == Rank(0) {
             span.paused = report.paused;
             timeline.values.clone_from(&report.values);
-            if draft.supports(Feature::Curves) && draft.curves(id.job).is_none() {
-                timeline.curves.continue_with(&report.curves);
-            }
         }
-        if has_stepped && draft.supports(Feature::StepTimes) {
+        if has_stepped {
             span.stepped = span.trained(draft.now);
         }
 
@@ -240,11 +236,9 @@ pub(super) fn on_committed(
     written: Timestamp,
 ) -> Millis {
     let trained = draft.timeline(job).map(|timeline| timeline.trained(written)).unwrap_or_default();
-    change(draft, job, |draft, timeline, span| {
+    change(draft, job, |_, timeline, span| {
         span.saved = Some(step);
-        if draft.supports(Feature::ExtendedCheckpoints) {
-            span.commits = Some(span.commits.unwrap_or(0).saturating_add(1));
-        }
+        span.commits = Some(span.commits.unwrap_or(0).saturating_add(1));
         span.fault.take_if(|first| first.fault.step < Some(step));
         timeline.saved = trained;
     });

@@ -51,7 +51,7 @@ fn account(world: &World, job: JobId) -> Option<JobAccount> {
 
 #[test]
 fn no_two_namespaces_ever_have_the_same_id() {
-    let mut world = World::with_scheduler(&[64], "0.3.0");
+    let mut world = World::with_scheduler(&[64]);
     let id = |world: &mut World, namespace, name| {
         let job = submit(world, namespace, name);
         account(world, job).unwrap().namespace_id - NAMESPACE_IDS.start
@@ -66,7 +66,7 @@ fn no_two_namespaces_ever_have_the_same_id() {
 
 /// Restores a backup that is `age_minutes` old, at some minutes into 2027.
 fn restored_world(minutes: u64, age_minutes: u64) -> World {
-    let mut world = World::with_scheduler(&[64], "0.3.0");
+    let mut world = World::with_scheduler(&[64]);
     world.now = muster_model::Timestamp(1_798_761_600_000 + minutes * 60_000);
     let taken = muster_model::Timestamp(world.now.0 - age_minutes * 60_000);
     let restore = muster_state::Restore { taken, after_epoch: 0 };
@@ -83,7 +83,7 @@ fn new_ids(world: &mut World) -> [u32; 3] {
 
 #[test]
 fn a_restore_reuses_no_id_of_the_old_cluster_or_of_an_earlier_restore() {
-    let original = World::with_scheduler(&[64], "0.3.0");
+    let original = World::with_scheduler(&[64]);
     let same_backup = restored_world(10, 40);
     let equally_old_backup = restored_world(20, 30);
     let worlds = [original, restored_world(0, 30), same_backup, equally_old_backup];
@@ -112,7 +112,7 @@ fn a_restore_whose_clock_is_far_ahead_leaves_ids() {
 
 #[test]
 fn a_job_never_changes_to_another_kind_of_account() {
-    let mut world = World::with_scheduler(&[64], "0.3.0");
+    let mut world = World::with_scheduler(&[64]);
     let earlier = submit(&mut world, "a", "earlier");
     map_ada(&mut world).unwrap();
     let later = submit(&mut world, "a", "later");
@@ -127,7 +127,7 @@ fn a_job_never_changes_to_another_kind_of_account() {
 
 #[test]
 fn only_the_namespace_with_the_annotation_may_use_other_accounts() {
-    let mut world = World::with_scheduler(&[64], "0.3.0");
+    let mut world = World::with_scheduler(&[64]);
     for (namespace, value, expected) in [
         ("a", "root", RunAs::Root),
         ("b", "manifest-user", RunAs::ManifestUser),
@@ -142,7 +142,7 @@ fn only_the_namespace_with_the_annotation_may_use_other_accounts() {
 
 #[test]
 fn a_job_that_needs_isolation_waits_for_a_node_that_has_it() {
-    let mut world = World::with_scheduler(&[64], "0.3.0");
+    let mut world = World::with_scheduler(&[64]);
     put(&mut world, key(POLICIES, "cluster"), &json!({"spec": {"namespaces": ["a"]}})).unwrap();
     let strict = submit(&mut world, "a", "strict");
     let other = submit(&mut world, "b", "other");
@@ -156,17 +156,9 @@ fn a_job_that_needs_isolation_waits_for_a_node_that_has_it() {
 }
 
 #[test]
-fn accounts_wait_for_the_end_of_an_upgrade() {
-    let mut world = World::with_scheduler(&[64], "0.2.0");
-    assert!(matches!(map_ada(&mut world), Err(Reason::MembersTooOld { .. })));
-    let job = submit(&mut world, "a", "job");
-    assert_eq!(account(&world, job), None);
-}
-
-#[test]
 fn an_unreadable_policy_requires_isolation_and_an_empty_one_does_not() {
     for (manifest, waits) in [(json!({"spec": {"namespaces": 7}}), true), (json!({}), false)] {
-        let mut world = World::with_scheduler(&[64], "0.3.0");
+        let mut world = World::with_scheduler(&[64]);
         put(&mut world, key(POLICIES, "cluster"), &manifest).unwrap();
         let job = submit(&mut world, "a", "one");
         assert_eq!(world.gang_phase(job) == GangPhase::Waiting, waits);

@@ -34,8 +34,8 @@ fn put_queue(world: &mut World, name: &str, cores: &[(&str, u32)], annotations: 
 }
 
 /// Node 0 is of the flavor `small`, and node 1 of the flavor `large`.
-fn two_flavors(version: &str) -> World {
-    let mut world = World::with_scheduler(&[2, 8], version);
+fn two_flavors() -> World {
+    let mut world = World::with_scheduler(&[2, 8]);
     for (node, flavor) in [(0, "small"), (1, "large")] {
         world.label(NodeId(node), &[&format!("pool={flavor}")]).unwrap();
         let spec = json!({"nodeLabels": {"pool": flavor}});
@@ -80,7 +80,7 @@ pub(crate) fn extend(
 
 #[test]
 fn one_round_gives_an_array_all_flavors_before_a_later_job_gets_any() {
-    let mut world = two_flavors("0.4.0");
+    let mut world = two_flavors();
     put_queue(&mut world, "default", &[("small", 1), ("large", 2)], &json!({}));
     let job = world.submit("sweep", &Shape::array(9, 9));
     let later = world.submit("later", &Shape::ddp(0));
@@ -95,7 +95,7 @@ fn one_round_gives_an_array_all_flavors_before_a_later_job_gets_any() {
 
 #[test]
 fn after_a_change_of_queue_each_index_keeps_its_own_quota_and_time_limit() {
-    let mut world = two_flavors("0.4.0");
+    let mut world = two_flavors();
     let limit = |time| json!({"muster.dev/default-run-time": time, "muster.dev/max-running-jobs-per-user": "1"});
     put_queue(&mut world, "default", &[("small", 1)], &limit("10s"));
     put_queue(&mut world, "other", &[("large", 2)], &limit("60s"));
@@ -115,22 +115,8 @@ fn after_a_change_of_queue_each_index_keeps_its_own_quota_and_time_limit() {
 }
 
 #[test]
-fn during_an_upgrade_the_indexes_of_an_array_share_a_flavor() {
-    let mut world = two_flavors("0.3.0");
-    put_queue(&mut world, "default", &[("small", 1), ("large", 2)], &json!({}));
-    let job = world.submit("sweep", &Shape::array(9, 9));
-    world.settle();
-    assert_eq!(terms(&world, job), ["default/small"]);
-    assert!(matches!(extend(&mut world, "sweep", 9, false), Err(Reason::MembersTooOld { .. })));
-
-    crate::owners::announce(&mut world, "0.4.0").unwrap();
-    world.settle();
-    assert_eq!(terms(&world, job), ["default/small", "default/large", "default/large"]);
-}
-
-#[test]
-fn roles_get_different_flavors_once_every_member_is_upgraded() {
-    let mut world = two_flavors("0.3.0");
+fn roles_get_different_flavors() {
+    let mut world = two_flavors();
     put_queue(&mut world, "default", &[("small", 2), ("large", 3)], &json!({}));
     let job = world.submit("train", &Shape::ddp(2));
     world.suspend("train", true).unwrap();
@@ -142,10 +128,6 @@ fn roles_get_different_flavors_once_every_member_is_upgraded() {
     world.change("train", select).unwrap();
     world.suspend("train", false).unwrap();
     world.settle();
-    assert_eq!(world.phase(job), Some(JobPhase::Queued));
-
-    crate::owners::announce(&mut world, "0.4.0").unwrap();
-    world.settle();
     assert_eq!(terms(&world, job), ["default/small", "default/large", "default/large"]);
 
     // Each role is charged to its own flavor, which leaves one core of each.
@@ -156,7 +138,7 @@ fn roles_get_different_flavors_once_every_member_is_upgraded() {
 
 #[test]
 fn a_running_job_follows_a_higher_limit_up_to_the_maximum_but_not_a_lower_one() {
-    let mut world = two_flavors("0.3.0");
+    let mut world = two_flavors();
     let set_default = |world: &mut World, time: &str| {
         let limits =
             json!({"muster.dev/default-run-time": time, "muster.dev/max-run-time": "900s"});
@@ -184,7 +166,7 @@ fn a_running_job_follows_a_higher_limit_up_to_the_maximum_but_not_a_lower_one() 
 
 #[test]
 fn time_that_an_admin_grants_survives_a_new_placement_and_is_a_maximum_itself() {
-    let mut world = two_flavors("0.4.0");
+    let mut world = two_flavors();
     put_queue(&mut world, "default", &[("large", 8)], &json!({"muster.dev/max-run-time": "60s"}));
     let job = world.submit("train", &Shape::ddp(0));
     world.settle();
@@ -205,7 +187,7 @@ fn time_that_an_admin_grants_survives_a_new_placement_and_is_a_maximum_itself() 
 
 #[test]
 fn time_that_an_admin_grants_does_not_follow_a_job_into_another_queue() {
-    let mut world = two_flavors("0.4.0");
+    let mut world = two_flavors();
     put_queue(&mut world, "default", &[("large", 4)], &json!({"muster.dev/max-run-time": "60s"}));
     put_queue(&mut world, "debug", &[("large", 4)], &json!({"muster.dev/max-run-time": "30s"}));
     let job = world.submit("train", &Shape::ddp(0));
@@ -236,7 +218,7 @@ fn time_that_an_admin_grants_does_not_follow_a_job_into_another_queue() {
 
 /// Submits an array whose indexes run to their limit of one minute, and a job behind it.
 fn behind_array(cores: u64, indexes: u32, parallelism: u32) -> (World, JobId, Option<Timestamp>) {
-    let mut world = World::with_scheduler(&[cores], "0.4.0");
+    let mut world = World::with_scheduler(&[cores]);
     let time_limit = Some(Millis::from_secs(60));
     let array = Some(ArrayPolicy { time_limit, backoff_limit: Some(0), max_failed: None });
     world.submit("sweep", &Shape { array, ..Shape::array(indexes, parallelism) });

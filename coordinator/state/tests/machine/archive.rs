@@ -41,7 +41,7 @@ fn describe(state: &State, id: JobId) -> String {
 
 #[test]
 fn archived_jobs_read_as_before_and_running_jobs_are_not_archived() {
-    let mut world = World::with_scheduler(&[4], "0.3.0");
+    let mut world = World::with_scheduler(&[4]);
     let mut jobs: Vec<JobId> = (0..20)
         .map(|number| finish(&mut world, &format!("job-{number}"), &Shape::ddp(0)))
         .collect();
@@ -62,7 +62,7 @@ fn archived_jobs_read_as_before_and_running_jobs_are_not_archived() {
 
 #[test]
 fn a_change_takes_a_job_out_of_the_archive_and_a_deletion_leaves_nothing() {
-    let mut world = World::with_scheduler(&[4], "0.3.0");
+    let mut world = World::with_scheduler(&[4]);
     let run_policy = RunPolicy { ttl_after_finished: Some(Millis(5_000)), ..RunPolicy::default() };
     let expiring = finish(&mut world, "expiring", &Shape { run_policy, ..Shape::ddp(0) });
     let job = finish(&mut world, "job", &Shape::ddp(0));
@@ -84,18 +84,11 @@ fn a_change_takes_a_job_out_of_the_archive_and_a_deletion_leaves_nothing() {
 
 #[test]
 fn a_job_that_has_changed_since_it_was_found_expired_is_kept() {
-    let mut world = World::with_scheduler(&[4], "0.3.0");
+    let mut world = World::with_scheduler(&[4]);
     let jobs = ["old", "changed"].map(|name| finish(&mut world, name, &Shape::ddp(0)));
     let unchanged_since = world.state.applied();
     archive(&mut world, &jobs);
     world.change("changed", |_| {}).unwrap();
     world.command(Body::Expire(Expire { targets: jobs.map(Owned::Job).into(), unchanged_since }));
     assert_eq!(jobs.map(|job| world.state.job(job).is_some()), [false, true]);
-}
-
-#[test]
-fn nothing_is_archived_while_a_member_could_not_read_it() {
-    let mut world = World::with_scheduler(&[4], "0.2.0");
-    let job = finish(&mut world, "job", &Shape::ddp(0));
-    assert!(world.command(Body::ArchiveJobs(vec![job])).into_result().is_err());
 }

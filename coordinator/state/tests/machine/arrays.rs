@@ -7,12 +7,10 @@ use muster_model::{
 };
 use muster_state::Effect;
 
-use crate::owners::announce;
 use crate::world::{Shape, World};
 
 fn start(cores: &[u64], shape: &Shape) -> (World, JobId) {
     let mut world = World::with_nodes(cores);
-    announce(&mut world, "0.3.0").unwrap();
     let job = world.submit("sweep", shape);
     world.settle();
     (world, job)
@@ -165,30 +163,15 @@ fn each_index_has_its_own_time_limit_which_a_suspension_does_not_reset() {
 }
 
 #[test]
-fn a_finished_pod_of_a_gang_job_frees_its_slot_once_every_member_is_upgraded() {
-    for (version, reserved) in [("0.2.0", 2000), ("0.3.0", 1000)] {
-        let mut world = World::with_nodes(&[2]);
-        announce(&mut world, version).unwrap();
-        let mut create = world.new_job("sweep", &Shape { masters: 2, ..Shape::ddp(0) });
-        create.gang.roles[0].naming = Naming::Index;
-        world.submit_job(create).unwrap();
-        world.settle();
-        let job = JobId(0);
-        end(&mut world, job, 0, 0);
-        assert_eq!(world.state.reserved(NodeId(0)).get(&ResourceName::cpu()), reserved);
-        end(&mut world, job, 1, 3);
-        assert_eq!(running(&world, job), [(0, 2), (1, 2)], "the gang restarts as a whole");
-    }
-}
-
-#[test]
-fn during_an_upgrade_an_array_is_placed_as_one_gang() {
+fn a_finished_pod_of_a_gang_job_frees_its_slot() {
     let mut world = World::with_nodes(&[2]);
-    announce(&mut world, "0.2.0").unwrap();
-    let job = world.submit("sweep", &Shape::array(5, 3));
+    let mut create = world.new_job("sweep", &Shape { masters: 2, ..Shape::ddp(0) });
+    create.gang.roles[0].naming = Naming::Index;
+    world.submit_job(create).unwrap();
     world.settle();
-    assert_eq!(world.phase(job), Some(JobPhase::Queued));
-    world.register("n1", 1);
-    world.settle();
-    assert_eq!(running(&world, job).len(), 3);
+    let job = JobId(0);
+    end(&mut world, job, 0, 0);
+    assert_eq!(world.state.reserved(NodeId(0)).get(&ResourceName::cpu()), 1000);
+    end(&mut world, job, 1, 3);
+    assert_eq!(running(&world, job), [(0, 2), (1, 2)], "the gang restarts as a whole");
 }

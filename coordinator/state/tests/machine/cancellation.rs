@@ -21,8 +21,8 @@ pub(crate) fn throttle(world: &mut World, name: &str, limit: u32) -> Result<Acce
     })
 }
 
-fn start(version: &str, indexes: u32, parallelism: u32) -> (World, JobId) {
-    let mut world = World::with_scheduler(&[8], version);
+fn start(indexes: u32, parallelism: u32) -> (World, JobId) {
+    let mut world = World::with_scheduler(&[8]);
     let job = world.submit("sweep", &Shape::array(indexes, parallelism));
     world.settle();
     (world, job)
@@ -59,7 +59,7 @@ fn reopen(world: &mut World, job: JobId) {
 
 #[test]
 fn cancelled_indexes_are_skipped_and_run_when_the_array_is_resumed() {
-    let (mut world, job) = start("0.4.0", 8, 2);
+    let (mut world, job) = start(8, 2);
     for ranks in [0..1, 2..4, 7..8] {
         cancel(&mut world, "sweep", ranks).unwrap();
     }
@@ -76,7 +76,7 @@ fn cancelled_indexes_are_skipped_and_run_when_the_array_is_resumed() {
 
 #[test]
 fn an_array_whose_first_index_is_cancelled_while_it_waits_starts_with_the_second() {
-    let mut world = World::with_scheduler(&[8], "0.4.0");
+    let mut world = World::with_scheduler(&[8]);
     let job = world.submit("sweep", &Shape::array(3, 1));
     cancel(&mut world, "sweep", 0..1).unwrap();
     world.settle();
@@ -86,7 +86,7 @@ fn an_array_whose_first_index_is_cancelled_while_it_waits_starts_with_the_second
 
 #[test]
 fn the_scheduler_knows_the_last_start_of_an_array_without_running_indexes() {
-    let (mut world, job) = start("0.4.0", 3, 1);
+    let (mut world, job) = start(3, 1);
     let started = world.state.job_view(job).unwrap().placed[0].since;
     world.end(ReplicaId { job, rank: Rank(0) }, ExitStatus::Code(0));
 
@@ -96,7 +96,7 @@ fn the_scheduler_knows_the_last_start_of_an_array_without_running_indexes() {
 
 #[test]
 fn an_index_that_has_succeeded_is_not_cancelled() {
-    let (mut world, job) = start("0.4.0", 2, 1);
+    let (mut world, job) = start(2, 1);
     world.end(ReplicaId { job, rank: Rank(0) }, ExitStatus::Code(0));
     cancel(&mut world, "sweep", 0..1).unwrap();
     assert!(cancel(&mut world, "sweep", 1..3).is_err());
@@ -106,9 +106,8 @@ fn an_index_that_has_succeeded_is_not_cancelled() {
 }
 
 #[test]
-fn during_an_upgrade_indexes_can_be_throttled_but_not_cancelled() {
-    let (mut world, job) = start("0.3.0", 9, 3);
-    assert!(matches!(cancel(&mut world, "sweep", 0..1), Err(Reason::MembersTooOld { .. })));
+fn indexes_can_be_throttled() {
+    let (mut world, job) = start(9, 3);
 
     throttle(&mut world, "sweep", 1).unwrap();
     world.settle();

@@ -2,16 +2,14 @@
 
 use muster_model::{
     Ack, CheckpointId, ExitStatus, Finiteness, GangPhase, JobDeadline, JobId, JobPhase, Millis,
-    Offer, Rank, Reason, ReplicaId, Shards, TrainingReport, TrainingSettings, TrainingStep,
+    Offer, Rank, ReplicaId, Shards, TrainingReport, TrainingSettings, TrainingStep,
 };
 use muster_state::{Body, Goodput, ReplicaReport, ReportReplicas, Reported};
 
-use crate::owners::announce;
 use crate::world::{Shape, World};
 
-pub(crate) fn running(version: &str, size: u32) -> (World, JobId) {
+pub(crate) fn running(size: u32) -> (World, JobId) {
     let mut world = World::with_nodes(&[u64::from(size)]);
-    announce(&mut world, version).expect("it may");
     let job = world.submit("ddp", &Shape::ddp(size - 1));
     world.plan();
     report_from(
@@ -57,7 +55,7 @@ fn save(world: &mut World, job: JobId, ranks: impl Iterator<Item = u32>, step: u
 
 #[test]
 fn a_save_that_outlasts_the_grace_period_is_reported_once() {
-    let (mut world, job) = running("0.7.0", 1);
+    let (mut world, job) = running(1);
     for (step, seconds, expected) in [(1, 30, 0), (2, 31, 1), (3, 90, 1)] {
         let checkpoint =
             CheckpointId::new(world.state.gang(job).unwrap().generation, TrainingStep(step));
@@ -94,7 +92,7 @@ fn kept(world: &World, job: JobId) -> Vec<u64> {
 
 #[test]
 fn one_late_rank_of_a_thousand_aborts_the_checkpoint_for_good_and_is_named() {
-    let (mut world, job) = running("0.2.0", 1000);
+    let (mut world, job) = running(1000);
     save(&mut world, job, (0..1000).filter(|rank| *rank != 777).chain(0..5), 1);
     world.advance(Millis::from_secs(600));
     save(&mut world, job, 0..1000, 1);
@@ -107,7 +105,7 @@ fn one_late_rank_of_a_thousand_aborts_the_checkpoint_for_good_and_is_named() {
 
 #[test]
 fn checkpoints_are_kept_by_number_and_size_and_the_latest_always() {
-    let (mut world, job) = running("0.2.0", 1);
+    let (mut world, job) = running(1);
     for (steps, left) in [(1..=4, &[2, 3, 4][..]), (49..=50, &[49, 50]), (200..=200, &[200])] {
         steps.for_each(|step| save(&mut world, job, 0..1, step));
         assert_eq!(kept(&world, job), left);
@@ -116,7 +114,7 @@ fn checkpoints_are_kept_by_number_and_size_and_the_latest_always() {
 
 #[test]
 fn steps_since_the_latest_checkpoint_count_until_they_are_lost() {
-    let (mut world, job) = running("0.2.0", 1);
+    let (mut world, job) = running(1);
     let goodput = |world: &World| {
         world.state.tables().timelines.get(&job).expect("it steps").goodput(world.now)
     };
@@ -132,7 +130,7 @@ fn steps_since_the_latest_checkpoint_count_until_they_are_lost() {
 
 #[test]
 fn the_time_of_a_step_counts_only_once_the_step_has_ended() {
-    let (mut world, job) = running("0.6.0", 1);
+    let (mut world, job) = running(1);
     let productive = |world: &World| {
         world.state.tables().timelines.get(&job).expect("it steps").goodput(world.now).productive
     };
@@ -152,7 +150,7 @@ fn the_time_of_a_step_counts_only_once_the_step_has_ended() {
 
 #[test]
 fn a_gang_that_commits_between_its_failures_restarts_without_delay() {
-    let (mut world, job) = running("0.2.0", 1);
+    let (mut world, job) = running(1);
     for step in 1..40 {
         save(&mut world, job, 0..1, step);
         world.end(ReplicaId { job, rank: Rank(0) }, ExitStatus::Signal(9));
@@ -161,22 +159,9 @@ fn a_gang_that_commits_between_its_failures_restarts_without_delay() {
     }
 }
 
-#[test]
-fn nothing_is_written_that_a_member_of_the_first_version_cannot_read() {
-    let (mut world, job) = running("0.1.0", 1);
-    let before = world.state.digest();
-    save(&mut world, job, 0..1, 1);
-    assert_eq!(world.state.digest(), before);
-    let (_, ordered) = world.state.order(ReplicaId { job, rank: Rank(0) }).expect("it runs");
-    assert_eq!(ordered.training, None);
-    let refused = world.command(Body::RequestCheckpoint(job)).into_result();
-    assert!(matches!(refused, Err(Reason::MembersTooOld { .. })), "{refused:?}");
-}
-
 /// Starts a job with a time limit of 100 s and the signal USR1 after 40 s.
 fn running_with_signal() -> (World, JobId) {
     let mut world = World::with_nodes(&[1]);
-    announce(&mut world, "0.3.0").expect("it may");
     let mut create = world.new_job("ddp", &Shape::ddp(0));
     create.gang.run_policy.active_deadline = Some(Millis::from_secs(100));
     create.gang.roles[0].pod.annotations.insert("muster.dev/signal".into(), "USR1@60".into());
@@ -235,27 +220,25 @@ fn death_by_the_early_signal_is_no_reason_for_a_restart() {
 #[test]
 fn the_last_checkpoint_that_is_finite_in_all_ranks_is_pinned_once_a_later_one_is_not() {
     use Finiteness::{Finite, NotFinite, Unknown};
-    for (version, diverged) in [("0.6.0", &[7, 8, 9][..]), ("0.7.0", &[2, 7, 8, 9])] {
-        let (mut world, job) = running(version, 2);
-        for (step, weights) in [(1, [Finite; 2]), (2, [Finite; 2]), (3, [Finite, Unknown])] {
-            save_weights(&mut world, job, step, &weights);
-        }
-        assert_eq!(world.state.tables().trainings.get(&job).unwrap().pinned(), []);
-
-        for step in 4..=9 {
-            save_weights(&mut world, job, step, &[Finite, NotFinite]);
-        }
-        assert_eq!(kept(&world, job), diverged);
-        save_weights(&mut world, job, 10, &[Finite; 2]);
-        assert_eq!(kept(&world, job), [8, 9, 10], "the training has recovered");
+    let (mut world, job) = running(2);
+    for (step, weights) in [(1, [Finite; 2]), (2, [Finite; 2]), (3, [Finite, Unknown])] {
+        save_weights(&mut world, job, step, &weights);
     }
+    assert_eq!(world.state.tables().trainings.get(&job).unwrap().pinned(), []);
+
+    for step in 4..=9 {
+        save_weights(&mut world, job, step, &[Finite, NotFinite]);
+    }
+    assert_eq!(kept(&world, job), [2, 7, 8, 9]);
+    save_weights(&mut world, job, 10, &[Finite; 2]);
+    assert_eq!(kept(&world, job), [8, 9, 10], "the training has recovered");
 }
 
 #[test]
 fn a_background_checkpoint_after_which_the_ranks_have_trained_on_does_not_answer_a_stop() {
     let training = |world: &World, job| world.state.tables().trainings.get(&job).unwrap().clone();
     for (is_requested, has_continued) in [(false, true), (true, true), (true, false)] {
-        let (mut world, job) = running("0.7.0", 1);
+        let (mut world, job) = running(1);
         save(&mut world, job, 0..1, 1);
         let step = TrainingStep(2);
         if is_requested {

@@ -9,7 +9,7 @@ use muster_model::{
 };
 use muster_state::{
     Accepted, Apply, Body, DataCommand, DataKey, DataPhase, FoundData, Inventory, Order, Place,
-    PutObject, RecordsByPlace, RegisterNode,
+    PutObject, RecordsByPlace,
 };
 use proptest::prelude::*;
 
@@ -19,29 +19,9 @@ const CLAIM: &str = "results";
 
 /// A world whose nodes have these numbers of cores, and have not listed their data yet.
 fn unlisted_world(cores: &[u64]) -> (World, Vec<NodeId>) {
-    let mut world = World::with_scheduler(cores, "0.4.0");
+    let world = World::with_scheduler(cores);
     let nodes: Vec<NodeId> = world.agents.keys().copied().collect();
-    for id in &nodes {
-        register(&mut world, *id, "0.4.0");
-    }
     (world, nodes)
-}
-
-pub(crate) fn register(world: &mut World, id: NodeId, version: &str) {
-    let node = world.state.node(id).unwrap().clone();
-    let register = RegisterNode {
-        name: node.name,
-        address: node.address,
-        capacity: node.capacity,
-        labels: node.labels,
-        version: version.into(),
-        agent: node.agent,
-        cut_off: node.cut_off,
-        peer_address: node.peer_address,
-        watch_address: node.watch_address,
-        members: node.members,
-    };
-    world.command(Body::RegisterNode(register)).into_result().unwrap();
 }
 
 pub(crate) fn listed_world(cores: &[u64]) -> (World, Vec<NodeId>) {
@@ -294,28 +274,6 @@ fn the_annotation_that_a_waiting_job_names_lets_it_run_on_any_node() {
 }
 
 #[test]
-fn a_job_may_select_a_node_whose_old_agent_reports_no_claims() {
-    let (mut world, selected, job) = job_that_selects_another_node();
-    assert_eq!(problem(&world, job), Some(ClaimProblem::Excluded));
-
-    register(&mut world, selected, "0.3.0");
-    settle(&mut world);
-    assert_eq!(nodes_of(&world, job), [selected]);
-    assert!(!world.state.is_claim_lost("default", CLAIM));
-}
-
-#[test]
-fn a_shared_claim_that_only_old_agents_mount_is_not_marked_for_deletion() {
-    let (mut world, nodes) = listed_world(&[1]);
-    world.label(nodes[0], &["muster.dev/shared-claims=true"]).unwrap();
-    list(&mut world, nodes[0], Some(4096));
-    register(&mut world, nodes[0], "0.3.0");
-
-    let delete = DataCommand::Delete(vec![key(nodes[0]).at(Place::Shared)]);
-    assert_eq!(refusal(data(&mut world, delete)), DataRefusal::Unavailable);
-}
-
-#[test]
 fn a_claim_that_most_nodes_share_keeps_its_jobs_off_the_others() {
     let (mut world, nodes) = listed_world(&[4, 1, 1]);
     for node in &nodes[1..] {
@@ -493,16 +451,6 @@ fn small_changes_of_a_size_are_not_committed() {
 }
 
 #[test]
-fn nothing_is_recorded_while_a_member_is_older() {
-    let mut world = World::with_scheduler(&[1, 1], "0.3.0");
-    let job = submit(&mut world, "job", &Shape::ddp(1));
-    world.settle();
-
-    assert_eq!(world.gang_phase(job), GangPhase::Running);
-    assert!(world.state.tables().data.is_empty());
-}
-
-#[test]
 fn a_change_of_a_node_affects_a_claim_only_if_the_node_can_see_it() {
     let (mut world, nodes) = listed_world(&[1, 1, 1]);
     let first = submit(&mut world, "first", &Shape::ddp(0));
@@ -524,7 +472,6 @@ fn a_change_of_a_node_affects_a_claim_only_if_the_node_can_see_it() {
     assert!(!is_affected(other, cordon));
     assert!(!is_affected(other, World::lose));
     assert!(is_affected(home, cordon));
-    assert!(is_affected(other, |world, node| register(world, node, "0.3.0")));
     assert!(is_affected(other, World::remove_node));
 }
 
@@ -641,13 +588,12 @@ fn outputs_stay_on_their_node_while_their_job_is_prepared_on_another() {
 /// Returns the orders to merge the claim at the first two starts of a gang with a rank on each of
 /// two nodes. Each node has an agent of a version, and a volume for its claims.
 fn merges(
-    agents: [(&str, &str); 2],
+    volumes: [&str; 2],
     mount: &VolumeMount,
     prepare: fn(&mut World),
 ) -> [Vec<ClaimMerge>; 2] {
     let (mut world, nodes) = unlisted_world(&[1, 1]);
-    for (node, (version, volume)) in nodes.into_iter().zip(agents) {
-        register(&mut world, node, version);
+    for (node, volume) in nodes.into_iter().zip(volumes) {
         list_volume(&mut world, node, None, volume);
     }
     prepare(&mut world);
@@ -679,26 +625,17 @@ fn merges(
 fn the_directories_of_a_claim_are_merged_where_a_gang_can_write() {
     let mount =
         VolumeMount { sub_path: "./a/$(POD)/b".into(), expands: true, ..Default::default() };
-    let [first, second] = merges([("0.6.0", "one"), ("0.6.0", "two")], &mount, |_| ());
+    let [first, second] = merges(["one", "two"], &mount, |_| ());
     let tasks = |merges: Vec<ClaimMerge>| -> Vec<MergeTask> {
         merges.into_iter().map(|merge| merge.order.task).collect()
     };
     assert_eq!(second[0].paths, ["a".to_owned()].into());
     assert!(first[0].first_start.is_none() && second[0].first_start.is_some());
-    assert_eq!(tasks(first), [MergeTask::Record, MergeTask::Record]);
+    assert!(matches!(tasks(first)[..], [MergeTask::Record, MergeTask::Receive(_)]));
     assert!(matches!(tasks(second)[..], [MergeTask::Collect { .. }, MergeTask::Receive(_)]));
 
-    let [first, _] = merges([("0.7.0", "one"), ("0.7.0", "two")], &mount, |_| ());
-    assert!(matches!(tasks(first)[..], [MergeTask::Record, MergeTask::Receive(_)]));
-
-    let [_, with_older_agent] = merges([("0.5.0", "one"), ("0.6.0", "two")], &mount, |_| ());
-    assert!(matches!(tasks(with_older_agent)[..], [MergeTask::Warn { .. }]));
-
-    assert_eq!(merges([("0.6.0", "shared"); 2], &mount, |_| ()), [[], []]);
-    assert_eq!(
-        merges([("0.6.0", "one"), ("0.6.0", "two")], &mount, annotate_as_per_node),
-        [[], []]
-    );
+    assert_eq!(merges(["shared"; 2], &mount, |_| ()), [[], []]);
+    assert_eq!(merges(["one", "two"], &mount, annotate_as_per_node), [[], []]);
     let read_only = VolumeMount { read_only: true, ..mount };
-    assert_eq!(merges([("0.6.0", "one"), ("0.6.0", "two")], &read_only, |_| ()), [[], []]);
+    assert_eq!(merges(["one", "two"], &read_only, |_| ()), [[], []]);
 }

@@ -155,7 +155,7 @@ fn objects_that_are_too_large_together_are_refused_with_their_size() {
 
 #[test]
 fn the_scheduler_notices_when_a_missing_object_appears() {
-    let mut world = World::with_scheduler(&[1], "0.3.0");
+    let mut world = World::with_scheduler(&[1]);
     let settings = source(SourceKind::ConfigMap, "settings");
     let run_policy = RunPolicy { suspend: true, ..RunPolicy::default() };
     let job = world.submit("job", &Shape { run_policy, ..Shape::ddp(0) });

@@ -12,13 +12,13 @@ use crate::world::{Shape, World};
 
 /// Places a gang of two on the first two nodes. Each node has one GPU and a driver for this version
 /// of CUDA, or an agent that does not publish it.
-fn placed(members: &str, drivers: &[Option<u32>]) -> (World, JobId) {
-    let mut world = World::with_scheduler(&[], members);
+fn placed(drivers: &[Option<u32>]) -> (World, JobId) {
+    let mut world = World::with_scheduler(&[]);
     for (index, driver) in drivers.iter().enumerate() {
         let name = format!("n{index}");
         let version = driver.map(|major| CudaVersion { major, minor: 0 });
         let labels = version.into_iter().flat_map(CudaVersion::labels).collect();
-        let id = world.register_with_gpus(&name, 1, "0.6.0", labels);
+        let id = world.register_with_gpus(&name, 1, labels);
         world.cordon(id, index >= 2).unwrap();
     }
 
@@ -62,7 +62,7 @@ fn refuse(world: &mut World, job: JobId) {
 
 /// Runs the gang with a torch for CUDA 13, until it is preparing on a replacement for node 1.
 fn replace_node(drivers: &[Option<u32>]) -> (World, JobId) {
-    let (mut world, job) = placed("0.6.0", drivers);
+    let (mut world, job) = placed(drivers);
     report(&mut world, job, 0, packages("2.16.0", 13));
     world.settle();
     world.cordon(NodeId(1), true).unwrap();
@@ -76,7 +76,7 @@ fn replace_node(drivers: &[Option<u32>]) -> (World, JobId) {
 
 #[test]
 fn a_refused_gang_moves_to_newer_drivers_without_a_restart() {
-    let (mut world, job) = placed("0.6.0", &[12, 12, 12, 13, 13].map(Some));
+    let (mut world, job) = placed(&[12, 12, 12, 13, 13].map(Some));
     refuse(&mut world, job);
     assert_eq!(world.phase(job), Some(JobPhase::Running));
     assert_eq!(nodes_of(&world, job), [NodeId(3), NodeId(4)]);
@@ -85,12 +85,10 @@ fn a_refused_gang_moves_to_newer_drivers_without_a_restart() {
 
 #[test]
 fn a_new_gang_that_is_refused_fails_if_it_could_only_wait() {
-    for (members, others) in
-        [("0.6.0", [Some(12), Some(13)]), ("0.6.0", [None, None]), ("0.5.0", [Some(13), Some(13)])]
-    {
-        let (mut world, job) = placed(members, &[[Some(12); 2], others].concat());
+    for others in [[Some(12), Some(13)], [None, None]] {
+        let (mut world, job) = placed(&[[Some(12); 2], others].concat());
         refuse(&mut world, job);
-        assert_eq!(world.phase(job), Some(JobPhase::Failed), "{members} {others:?}");
+        assert_eq!(world.phase(job), Some(JobPhase::Failed), "{others:?}");
     }
 }
 

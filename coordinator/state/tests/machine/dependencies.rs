@@ -7,7 +7,7 @@ use muster_model::{
 use crate::world::{Shape, World};
 
 fn world() -> World {
-    World::with_scheduler(&[8], "0.3.0")
+    World::with_scheduler(&[8])
 }
 
 fn after(dependencies: &[&str]) -> Shape {

@@ -14,9 +14,9 @@ fn source() -> ModelSource {
 
 /// Places a gang of two replicas with a mount on two of three nodes that have one GPU each.
 fn placed() -> (World, JobId) {
-    let mut world = World::with_scheduler(&[], "0.5.0");
+    let mut world = World::with_scheduler(&[]);
     for name in ["n0", "n1", "n2"] {
-        world.register_with_gpus(name, 1, "0.5.0", Default::default());
+        world.register_with_gpus(name, 1, Default::default());
     }
     let mut create = world.new_job("job", &Shape::ddp(1));
     for role in &mut create.gang.roles {

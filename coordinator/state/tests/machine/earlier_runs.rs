@@ -17,7 +17,7 @@ fn find(world: &World, name: &str) -> Option<JobId> {
 
 #[test]
 fn numbers_stay_through_the_archive_and_the_deletion_of_other_runs() {
-    let mut world = World::with_scheduler(&[4], "0.5.0");
+    let mut world = World::with_scheduler(&[4]);
     let mut runs = Vec::new();
     for number in 1..=11 {
         let job = finish(&mut world, "train", &Shape::ddp(0));
@@ -39,7 +39,7 @@ fn numbers_stay_through_the_archive_and_the_deletion_of_other_runs() {
 
 #[test]
 fn an_interrupted_run_ends_without_starting_the_jobs_that_wait_for_it() {
-    let mut world = World::with_scheduler(&[4], "0.5.0");
+    let mut world = World::with_scheduler(&[4]);
     let job = world.submit("train", &Shape::ddp(0));
     let next = world.submit("next", &Shape { after: vec!["train".into()], ..Shape::ddp(0) });
     world.settle();
@@ -56,15 +56,8 @@ fn an_interrupted_run_ends_without_starting_the_jobs_that_wait_for_it() {
 }
 
 #[test]
-fn no_run_is_kept_while_a_member_could_not_read_it() {
-    let mut world = World::with_scheduler(&[4], "0.4.0");
-    finish(&mut world, "train", &Shape::ddp(0));
-    assert!(matches!(keep(&mut world, "train"), Err(Reason::MembersTooOld { .. })));
-}
-
-#[test]
 fn a_new_job_takes_the_name_of_a_deleted_one_and_starts_after_its_ranks_have_stopped() {
-    let mut world = World::with_scheduler(&[8], "0.6.0");
+    let mut world = World::with_scheduler(&[8]);
     let old = world.submit("train", &Shape::ddp(1));
     world.settle();
     world.delete("train").unwrap();
@@ -85,18 +78,8 @@ fn a_new_job_takes_the_name_of_a_deleted_one_and_starts_after_its_ranks_have_sto
 }
 
 #[test]
-fn a_deleted_job_keeps_its_name_while_a_member_would_not_let_the_new_one_wait() {
-    let mut world = World::with_scheduler(&[8], "0.5.0");
-    world.submit("train", &Shape::ddp(0));
-    world.settle();
-    world.delete("train").unwrap();
-    let refused = world.try_submit("train", &Shape::ddp(0));
-    assert_eq!(refused, Err(Reason::BeingDeleted { job: key("train") }));
-}
-
-#[test]
 fn the_number_of_a_deleted_run_is_not_given_again() {
-    let mut world = World::with_scheduler(&[4], "0.6.0");
+    let mut world = World::with_scheduler(&[4]);
     for number in 1..=3 {
         let job = finish(&mut world, "train", &Shape::ddp(0));
         assert_eq!(find(&world, &format!("train@{number}")), Some(job));
@@ -108,7 +91,7 @@ fn the_number_of_a_deleted_run_is_not_given_again() {
 
 #[test]
 fn one_command_replaces_a_run_or_changes_nothing() {
-    let mut world = World::with_scheduler(&[4], "0.6.0");
+    let mut world = World::with_scheduler(&[4]);
     let first = finish(&mut world, "train", &Shape::ddp(0));
     let replace = |world: &mut World| {
         let Body::Apply(mut commands) = world.create("train", &Shape::ddp(0)) else { panic!() };

@@ -2,11 +2,10 @@
 
 use muster_model::{Demand, ExitStatus, GangPhase, JobId, Millis, NodeId, Rank, ReplicaId};
 
-use crate::owners::announce;
 use crate::world::{Shape, World};
 
 fn world(cores: &[u64]) -> World {
-    World::with_scheduler(cores, "0.2.0")
+    World::with_scheduler(cores)
 }
 
 fn start(world: &mut World, name: &str, shape: &Shape) -> JobId {
@@ -111,16 +110,4 @@ fn it_takes_neither_spares_nor_room_that_an_older_job_waits_for() {
     assert_eq!(nodes(&mut world, job), [1, 2]);
     world.delete("older").expect("it is there");
     assert_eq!(nodes(&mut world, job), [1, 2, 0]);
-}
-
-#[test]
-fn a_job_is_elastic_from_a_clusters_first_moment_and_is_told_if_an_old_member_prevents_it() {
-    let mut world = World::with_nodes(&[1, 1]);
-    let first = world.submit("first", &elastic());
-    announce(&mut world, "0.1.0").expect("it may");
-    let second = world.submit("second", &elastic());
-    assert!(world.state.job(first).expect("it is there").gang.elastic.is_some());
-    let events = world.state.tables().events.iter().map(|(_, event)| event);
-    let warnings = events.filter(|event| event.message.contains("older than 0.2"));
-    assert!(warnings.map(|event| event.job).eq([second]));
 }

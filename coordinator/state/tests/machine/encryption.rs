@@ -55,7 +55,7 @@ fn rewrite(world: &mut World) -> usize {
 }
 
 fn encrypting_world() -> World {
-    let mut world = World::with_scheduler(&[8], "0.4.0");
+    let mut world = World::with_scheduler(&[8]);
     restart(&mut world, &["a", "b"]);
     use_key(&mut world, "a", None).unwrap();
     rewrite(&mut world);
@@ -117,14 +117,8 @@ fn is_given_the_value(state: &State, job: JobId) -> bool {
 }
 
 #[test]
-fn encryption_waits_for_every_member_to_be_upgraded() {
-    let mut world = World::with_scheduler(&[8], "0.3.0");
-    assert!(matches!(use_key(&mut world, "a", None), Err(Reason::MembersTooOld { .. })));
-}
-
-#[test]
 fn existing_records_are_rewritten_in_steps_and_a_retry_does_not_rotate_again() {
-    let mut world = World::with_scheduler(&[8], "0.4.0");
+    let mut world = World::with_scheduler(&[8]);
     restart(&mut world, &["a", "b", "c"]);
     let mut large = manifest();
     large["data"]["padding"] = "x".repeat(600_000).into();

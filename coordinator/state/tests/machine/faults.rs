@@ -11,12 +11,12 @@ use crate::world::{Local, Shape, World};
 const XID: &str = "GPU 0 has reported XID 48";
 
 fn register(world: &mut World, name: &str, gpus: u64) -> NodeId {
-    world.register_with_gpus(name, gpus, "0", Default::default())
+    world.register_with_gpus(name, gpus, Default::default())
 }
 
 /// Starts a job with one GPU for each replica on nodes `n0`, `n1` and so on.
-fn start(version: &str, gpus: &[u64], shape: &Shape) -> (World, JobId) {
-    let mut world = World::with_scheduler(&[], version);
+fn start(gpus: &[u64], shape: &Shape) -> (World, JobId) {
+    let mut world = World::with_scheduler(&[]);
     for (index, gpus) in gpus.iter().enumerate() {
         register(&mut world, &format!("n{index}"), *gpus);
     }
@@ -75,7 +75,7 @@ fn assert_runs_uncounted(world: &World, job: JobId, generation: u32) {
 
 #[test]
 fn only_five_restarts_in_a_row_are_excused_by_faults() {
-    let (mut world, job) = start("0.4.0", &[2], &without_restarts(1));
+    let (mut world, job) = start(&[2], &without_restarts(1));
     for generation in 2..=6 {
         exit_with_xid(&mut world, rank(job, 1), false);
         assert_runs_uncounted(&world, job, generation);
@@ -93,7 +93,7 @@ fn only_five_restarts_in_a_row_are_excused_by_faults() {
 
 #[test]
 fn a_stable_run_that_ends_for_another_reason_renews_the_restarts_for_faults() {
-    let (mut world, job) = start("0.4.0", &[1], &Shape::ddp(0));
+    let (mut world, job) = start(&[1], &Shape::ddp(0));
     for _ in 0..5 {
         exit_with_xid(&mut world, rank(job, 0), false);
     }
@@ -107,7 +107,7 @@ fn a_stable_run_that_ends_for_another_reason_renews_the_restarts_for_faults() {
 
 #[test]
 fn a_peer_that_fails_before_the_broken_rank_is_not_blamed() {
-    let (mut world, job) = start("0.4.0", &[1, 1], &without_restarts(1));
+    let (mut world, job) = start(&[1, 1], &without_restarts(1));
     world.raise(rank(job, 0), "ncclRemoteError");
     exit_with_xid(&mut world, rank(job, 1), true);
     assert_runs_uncounted(&world, job, 2);
@@ -120,7 +120,7 @@ fn a_peer_that_fails_before_the_broken_rank_is_not_blamed() {
 #[test]
 fn a_gang_that_must_not_restart_fails_with_the_fault_and_is_not_drained() {
     let shape = Shape { restart: RestartPolicy::Never, ..Shape::ddp(0) };
-    let (mut world, job) = start("0.4.0", &[2], &shape);
+    let (mut world, job) = start(&[2], &shape);
     let replica = world.state.replica(rank(job, 0)).unwrap().clone();
     world.report(replica.node, rank(job, 0), replica.fence, Reported::Drain("worn".into()));
     world.settle();
@@ -135,7 +135,7 @@ fn a_rank_that_fails_on_a_closed_node_moves_uncounted() {
     let permanent =
         ExitStatus::StartFailed { reason: "no CUDA".into(), permanent: true, cause: None };
     for status in [ExitStatus::Code(1), permanent] {
-        let (mut world, job) = start("0.4.0", &[2], &without_restarts(0));
+        let (mut world, job) = start(&[2], &without_restarts(0));
         let healthy = register(&mut world, "healthy", 2);
         let broken = register(&mut world, "n0", 0);
         set_fault(&mut world, broken, Some(NodeFaultKind::Cuda));
@@ -149,7 +149,7 @@ fn a_rank_that_fails_on_a_closed_node_moves_uncounted() {
 
 #[test]
 fn an_old_fault_of_another_card_excuses_nothing() {
-    let (mut world, job) = start("0.4.0", &[2], &without_restarts(0));
+    let (mut world, job) = start(&[2], &without_restarts(0));
     let node = register(&mut world, "n0", 1);
     set_fault(&mut world, node, Some(NodeFaultKind::Gpu));
     fail(&mut world, rank(job, 0));
@@ -158,7 +158,7 @@ fn an_old_fault_of_another_card_excuses_nothing() {
 
 #[test]
 fn a_gang_leaves_a_node_whose_port_has_died() {
-    let (mut world, job) = start("0.4.0", &[1, 1], &without_restarts(1));
+    let (mut world, job) = start(&[1, 1], &without_restarts(1));
     let healthy = register(&mut world, "healthy", 1);
     let [kept, broken] = [0, 1].map(|index| node_of(&world, rank(job, index)));
     set_fault(&mut world, broken, Some(NodeFaultKind::Port));
@@ -170,7 +170,7 @@ fn a_gang_leaves_a_node_whose_port_has_died() {
 
 #[test]
 fn a_gang_that_fails_twice_on_a_node_tries_one_other_and_closes_none() {
-    let (mut world, job) = start("0.4.0", &[1, 1, 1], &Shape::ddp(0));
+    let (mut world, job) = start(&[1, 1, 1], &Shape::ddp(0));
     let first = node_of(&world, rank(job, 0));
     fail(&mut world, rank(job, 0));
     assert_eq!(node_of(&world, rank(job, 0)), first);
@@ -187,7 +187,7 @@ fn a_gang_that_fails_twice_on_a_node_tries_one_other_and_closes_none() {
 
 #[test]
 fn a_gang_that_twice_cannot_start_on_a_node_tries_another() {
-    let (mut world, job) = start("0.4.0", &[1, 1], &Shape::ddp(0));
+    let (mut world, job) = start(&[1, 1], &Shape::ddp(0));
     let first = node_of(&world, rank(job, 0));
     for _ in 0..2 {
         let reason = "CUDA does not start".into();
@@ -204,7 +204,7 @@ fn a_gang_that_twice_cannot_start_on_a_node_tries_another() {
 #[test]
 fn a_gang_without_another_node_stays_where_it_fails() {
     let run_policy = RunPolicy { backoff_limit: Some(9), ..RunPolicy::default() };
-    let (mut world, job) = start("0.4.0", &[1], &Shape { run_policy, ..Shape::ddp(0) });
+    let (mut world, job) = start(&[1], &Shape { run_policy, ..Shape::ddp(0) });
     for _ in 0..3 {
         fail(&mut world, rank(job, 0));
     }
@@ -215,7 +215,7 @@ fn a_gang_without_another_node_stays_where_it_fails() {
 #[test]
 fn an_index_on_a_broken_card_runs_again_uncounted() {
     let array = Some(ArrayPolicy { backoff_limit: Some(0), ..ArrayPolicy::default() });
-    let (mut world, job) = start("0.4.0", &[2], &Shape { array, ..Shape::array(2, 2) });
+    let (mut world, job) = start(&[2], &Shape { array, ..Shape::array(2, 2) });
     exit_with_xid(&mut world, rank(job, 1), false);
     let status = world.state.status(job).unwrap();
     assert_eq!((status.restarts, status.failed_indexes), (0, 0));
@@ -224,7 +224,7 @@ fn an_index_on_a_broken_card_runs_again_uncounted() {
 
 #[test]
 fn a_failed_health_check_taints_its_node_until_it_passes() {
-    let mut world = World::with_scheduler(&[], "0.4.0");
+    let mut world = World::with_scheduler(&[]);
     let node = register(&mut world, "n0", 1);
     set_fault(&mut world, node, Some(NodeFaultKind::HealthCheck));
     register(&mut world, "n0", 1);
@@ -241,11 +241,4 @@ fn a_failed_health_check_taints_its_node_until_it_passes() {
     world.lose(node);
     world.remove_node(node);
     assert!(world.state.tables().object_events.is_empty());
-}
-
-#[test]
-fn beside_an_older_member_a_fault_counts_as_before() {
-    let (mut world, job) = start("0.3.0", &[1, 1], &Shape::ddp(0));
-    exit_with_xid(&mut world, rank(job, 0), false);
-    assert_eq!(world.state.status(job).unwrap().restarts, 1);
 }

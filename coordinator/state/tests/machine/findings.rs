@@ -35,15 +35,15 @@ struct Leader {
 
 impl Leader {
     fn new(shape: &Shape) -> Self {
-        Self::with("0.6.0", shape, None)
+        Self::with(shape, None)
     }
 
-    fn with(version: &str, shape: &Shape, hang_after: Option<&str>) -> Self {
-        Self::annotated(version, shape, hang_after.map(|time| (HANG_AFTER, time)))
+    fn with(shape: &Shape, hang_after: Option<&str>) -> Self {
+        Self::annotated(shape, hang_after.map(|time| (HANG_AFTER, time)))
     }
 
-    fn annotated(version: &str, shape: &Shape, annotation: Option<(&str, &str)>) -> Self {
-        let mut world = World::with_scheduler(&[64], version);
+    fn annotated(shape: &Shape, annotation: Option<(&str, &str)>) -> Self {
+        let mut world = World::with_scheduler(&[64]);
         for name in ["alarm", "end"] {
             let key = ObjectKey {
                 resource: WEBHOOKS.into(),
@@ -63,7 +63,7 @@ impl Leader {
         }
 
         let mut create = world.new_job("train", shape);
-        let notify = if version == "0.6.0" { "finding:alarm,end" } else { "end" };
+        let notify = "finding:alarm,end";
         create.manifest =
             json!({"metadata": {"annotations": {"muster.dev/notify": notify}}}).to_string();
         let annotations = &mut create.gang.roles[0].pod.annotations;
@@ -254,7 +254,7 @@ fn a_short_run_keeps_its_wrong_result_and_not_its_hang() {
 
 #[test]
 fn hang_after_restarts_a_gang_and_blames_the_stuck_rank() {
-    let mut leader = Leader::with("0.6.0", &Shape::ddp(1), Some("30s"));
+    let mut leader = Leader::with(&Shape::ddp(1), Some("30s"));
     leader.round(&[Fine, Stopped]);
     let gang = leader.world.state.gang(leader.job).unwrap();
     assert_eq!(gang.failure.as_ref().unwrap().rank, Rank(1));
@@ -314,7 +314,7 @@ fn a_deadlock_is_resolved_by_a_step_or_by_two_minutes_without_its_evidence() {
 
 #[test]
 fn a_script_with_its_own_hang_after_decides_itself() {
-    let mut leader = Leader::with("0.6.0", &Shape::ddp(0), Some("30s"));
+    let mut leader = Leader::with(&Shape::ddp(0), Some("30s"));
     let id = leader.id(0);
     let replica = leader.world.state.replica(id).unwrap().clone();
     let settings = TrainingSettings { hang_after: Some(Millis::DAY), ..Default::default() };
@@ -328,7 +328,7 @@ fn a_script_with_its_own_hang_after_decides_itself() {
 
 #[test]
 fn each_index_of_an_array_is_judged_and_restarted_alone() {
-    let mut leader = Leader::with("0.6.0", &Shape::array(3, 3), Some("30s"));
+    let mut leader = Leader::with(&Shape::array(3, 3), Some("30s"));
     leader.round(&[Nan, Stopped, Nan]);
     leader.world.settle();
 
@@ -357,23 +357,16 @@ fn the_findings_of_a_large_array_are_limited() {
 #[test]
 fn hang_after_warns_once_where_it_cannot_work() {
     for (ranks, warnings) in [(&[][..], 1), (&[Fine], 0)] {
-        let mut leader = Leader::with("0.6.0", &Shape::ddp(0), Some("30s"));
+        let mut leader = Leader::with(&Shape::ddp(0), Some("30s"));
         leader.rounds(60, ranks);
         assert_eq!(leader.events("NotObserved"), warnings);
     }
-
-    let mut leader = Leader::with("0.5.0", &Shape::ddp(0), Some("30s"));
-    leader.rounds(60, &[Stopped]);
-    assert_eq!(leader.findings(), []);
-    assert_eq!(leader.world.gang_phase(leader.job), GangPhase::Running);
-    assert_eq!(leader.events("Manifest"), 1);
 }
 
 #[test]
 fn auto_resume_warns_once_unless_a_process_has_joined() {
     for (joins, health) in [(false, Some(Fine)), (false, None), (true, Some(Fine))] {
-        let mut leader = Leader::annotated("0.6.0", &Shape::ddp(1), Some((AUTO_RESUME, "true")));
-        crate::own_checkpoints::set_agent_versions(&mut leader.world, &["0.6.0"]);
+        let mut leader = Leader::annotated(&Shape::ddp(1), Some((AUTO_RESUME, "true")));
         if joins {
             let Sender { node, id, fence } = leader.sender(1);
             leader.world.report(node, id, fence, Reported::Training(Box::default()));
@@ -404,29 +397,25 @@ fn only_a_start_before_the_last_step_of_an_unfinished_training_loses_steps() {
 
 #[test]
 fn weights_that_are_not_finite_are_told_from_a_loss_that_is_not() {
-    for (version, is_stored) in [("0.6.0", false), ("0.7.0", true)] {
-        let mut leader = Leader::with(version, &Shape::ddp(0), None);
-        let mut only_loss = leader.health(0, Fine);
-        only_loss["not_finite_loss"] = json!({"curve": "eval_loss", "points": 3});
-        let with_weights = leader.health(0, Nan);
-        for (health, expected) in
-            [(&only_loss, false), (&with_weights, is_stored), (&only_loss, false)]
-        {
-            leader.send(0, health);
-            leader.round(&[]);
-            assert_eq!(leader.findings(), [(NotFinite, Current)]);
-            assert_eq!(leader.world.state.has_not_finite_weights(leader.job), expected);
-        }
-
-        assert_eq!(leader.succeed(0, Nan), is_stored);
-        assert_eq!(leader.world.state.has_not_finite_weights(leader.job), is_stored);
+    let mut leader = Leader::new(&Shape::ddp(0));
+    let mut only_loss = leader.health(0, Fine);
+    only_loss["not_finite_loss"] = json!({"curve": "eval_loss", "points": 3});
+    let with_weights = leader.health(0, Nan);
+    for (health, expected) in [(&only_loss, false), (&with_weights, true), (&only_loss, false)] {
+        leader.send(0, health);
+        leader.round(&[]);
+        assert_eq!(leader.findings(), [(NotFinite, Current)]);
+        assert_eq!(leader.world.state.has_not_finite_weights(leader.job), expected);
     }
+
+    assert!(leader.succeed(0, Nan));
+    assert!(leader.world.state.has_not_finite_weights(leader.job));
 }
 
 #[test]
 fn fail_on_ends_a_job_only_at_the_findings_that_it_names() {
-    let start = |version| Leader::annotated(version, &Shape::ddp(1), Some((FAIL_ON, "NotFinite")));
-    let mut leader = start("0.7.0");
+    let start = || Leader::annotated(&Shape::ddp(1), Some((FAIL_ON, "NotFinite")));
+    let mut leader = start();
     leader.round(&[Fine, Stopped]);
     assert_eq!(leader.world.phase(leader.job), Some(JobPhase::Running));
     leader.round(&[Fine, Nan]);
@@ -434,19 +423,14 @@ fn fail_on_ends_a_job_only_at_the_findings_that_it_names() {
     let status = leader.world.state.status(leader.job).unwrap();
     assert_eq!((status.phase, status.restarts), (JobPhase::Failed, 0));
 
-    let mut leader = start("0.7.0");
+    let mut leader = start();
     leader.succeed(0, Nan);
     assert_eq!(leader.world.phase(leader.job), Some(JobPhase::Failed), "found only at the end");
-
-    let mut leader = start("0.6.0");
-    leader.round(&[Fine, Nan]);
-    assert_eq!(leader.world.phase(leader.job), Some(JobPhase::Running));
-    assert_eq!(leader.events("Manifest"), 1);
 }
 
 #[test]
 fn not_finite_pins_the_last_finite_checkpoint_and_names_it() {
-    let mut leader = Leader::with("0.7.0", &Shape::ddp(0), None);
+    let mut leader = Leader::with(&Shape::ddp(0), None);
     crate::checkpoints::save_weights(&mut leader.world, leader.job, 5, &[Finiteness::Finite]);
     leader.round(&[Nan]);
 
@@ -458,13 +442,11 @@ fn not_finite_pins_the_last_finite_checkpoint_and_names_it() {
 }
 
 #[test]
-fn a_new_kind_of_finding_waits_until_all_members_can_read_it() {
-    for (version, count) in [("0.6.0", 0), ("0.7.0", 1)] {
-        let mut leader = Leader::with(version, &Shape::ddp(0), None);
-        let signals = json!({"resume_difference": {"step": 38, "subject": "its batch"}});
-        leader.send(0, &json!({"processes": [{"signals": signals}]}));
-        assert_eq!(leader.round(&[]), count);
-        assert_eq!(leader.findings(), vec![(FindingKind::ResumeDiffers, Current); count]);
-        assert_eq!(leader.world.phase(leader.job), Some(JobPhase::Running));
-    }
+fn a_resume_that_differs_is_a_finding_and_ends_no_job() {
+    let mut leader = Leader::new(&Shape::ddp(0));
+    let signals = json!({"resume_difference": {"step": 38, "subject": "its batch"}});
+    leader.send(0, &json!({"processes": [{"signals": signals}]}));
+    assert_eq!(leader.round(&[]), 1);
+    assert_eq!(leader.findings(), [(FindingKind::ResumeDiffers, Current)]);
+    assert_eq!(leader.world.phase(leader.job), Some(JobPhase::Running));
 }

@@ -27,7 +27,7 @@ struct Training {
 impl Training {
     /// Starts a gang on the last nodes, which the scheduler would not choose again by itself.
     fn start(cores: &[u64], shape: &Shape) -> Self {
-        let mut world = World::with_scheduler(cores, "0.4.0");
+        let mut world = World::with_scheduler(cores);
         let spare_nodes = cores.len().saturating_sub(shape.gang().size() as usize);
         let first: Vec<NodeId> = world.agents.keys().copied().take(spare_nodes).collect();
         for node in &first {

@@ -108,7 +108,7 @@ fn an_evicted_gang_leaves_all_its_nodes_and_starts_elsewhere_uncharged() {
 
 #[test]
 fn a_younger_job_does_not_get_the_node_that_an_evicted_gang_leaves_first() {
-    let mut world = World::with_scheduler(&[2, 2], "0.3.0");
+    let mut world = World::with_scheduler(&[2, 2]);
     let job = world.submit("ddp", &Shape::ddp(3));
     world.settle();
     let younger = world.submit("younger", &Shape::ddp(1));

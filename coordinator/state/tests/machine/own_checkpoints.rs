@@ -1,14 +1,13 @@
 //! Restarts of programs whose checkpoints Muster does not know.
 
-use muster_model::annotations::{AUTO_RESUME, FOLDER, ORIGIN, RESTART_ARGS};
+use muster_model::annotations::{FOLDER, ORIGIN, RESTART_ARGS};
 use muster_model::{
     Ack, CheckpointId, ConditionType, ExitStatus, JobId, JobOrigin, JobPhase, MergeOrder,
     MergeTask, Millis, Rank, ReplicaId, RestartPolicy, SetAside, Shards, TrainingReport,
     TrainingStep,
 };
-use muster_state::{Body, Order, RegisterNode, Reported};
+use muster_state::{Order, Reported};
 
-use crate::owners::announce;
 use crate::world::{Shape, World};
 
 const COMMAND_LINE: (&str, &str) = (ORIGIN, JobOrigin::COMMAND_LINE);
@@ -20,9 +19,8 @@ struct Start {
     set_aside: Option<SetAside>,
 }
 
-fn submit(version: &str, shape: &Shape, annotations: &[(&str, &str)]) -> (World, ReplicaId) {
+fn submit(shape: &Shape, annotations: &[(&str, &str)]) -> (World, ReplicaId) {
     let mut world = World::with_nodes(&[1]);
-    announce(&mut world, version).unwrap();
     let mut create = world.new_job("train", shape);
     for (key, value) in annotations {
         create.gang.roles[0].pod.annotations.insert((*key).to_owned(), (*value).to_owned());
@@ -87,50 +85,27 @@ fn restart_message(world: &World, job: JobId) -> String {
 #[test]
 fn restart_arguments_apply_after_a_kill_a_suspension_and_a_drain() {
     let resuming = Start { arguments: vec!["--from".into(), "a b".into()], set_aside: None };
-    for version in ["0.3.0", "0.4.0"] {
-        let (mut world, id) = submit(version, &single(), &[(RESTART_ARGS, "--from 'a b'")]);
-        assert_eq!(start(&mut world, id), Start::default());
+    let (mut world, id) = submit(&single(), &[(RESTART_ARGS, "--from 'a b'")]);
+    assert_eq!(start(&mut world, id), Start::default());
 
-        world.end(id, ExitStatus::Signal(9));
-        assert!(!restart_message(&world, id.job).contains("knows no checkpoint"));
-        assert_eq!(start(&mut world, id), resuming);
+    world.end(id, ExitStatus::Signal(9));
+    assert!(!restart_message(&world, id.job).contains("knows no checkpoint"));
+    assert_eq!(start(&mut world, id), resuming);
 
-        suspend_and_resume(&mut world);
-        assert_eq!(start(&mut world, id), resuming);
+    suspend_and_resume(&mut world);
+    assert_eq!(start(&mut world, id), resuming);
 
-        let node = world.state.replica(id).unwrap().node;
-        world.cordon(node, true).unwrap();
-        world.evict(id.job, node, None).unwrap();
-        world.settle();
-        world.cordon(node, false).unwrap();
-        assert_eq!(start(&mut world, id), resuming);
-    }
-}
-
-pub(crate) fn set_agent_versions(world: &mut World, versions: &[&str]) {
-    let nodes: Vec<_> = world.state.tables().nodes.iter().map(|(_, node)| node.clone()).collect();
-    for (node, version) in nodes.into_iter().zip(versions) {
-        let registration = RegisterNode {
-            name: node.name,
-            address: node.address,
-            capacity: node.capacity,
-            labels: node.labels,
-            version: (*version).into(),
-            agent: node.agent,
-            cut_off: node.cut_off,
-            peer_address: node.peer_address,
-            watch_address: node.watch_address,
-            members: node.members,
-        };
-        world.command(Body::RegisterNode(registration)).into_result().unwrap();
-    }
+    let node = world.state.replica(id).unwrap().node;
+    world.cordon(node, true).unwrap();
+    world.evict(id.job, node, None).unwrap();
+    world.settle();
+    world.cordon(node, false).unwrap();
+    assert_eq!(start(&mut world, id), resuming);
 }
 
 /// Returns the tasks of a gang on nodes with agents of these versions, at its first two starts.
-fn merge_tasks(versions: [&str; 2]) -> [Vec<Option<MergeTask>>; 2] {
+fn merge_tasks() -> [Vec<Option<MergeTask>>; 2] {
     let mut world = World::with_nodes(&[1, 1]);
-    announce(&mut world, "0.4.0").unwrap();
-    set_agent_versions(&mut world, &versions);
 
     let mut create = world.new_job("train", &Shape::ddp(1));
     for role in &mut create.gang.roles {
@@ -155,7 +130,7 @@ fn merge_tasks(versions: [&str; 2]) -> [Vec<Option<MergeTask>>; 2] {
 
 #[test]
 fn the_node_of_rank_0_collects_the_copies_of_a_folder_at_a_restart() {
-    let [first, second] = merge_tasks(["0.4.0", "0.4.0"]);
+    let [first, second] = merge_tasks();
     assert_eq!(first, [Some(MergeTask::Record), Some(MergeTask::Record)]);
     let [Some(MergeTask::Collect { members, .. }), Some(MergeTask::Receive(source))] = &second[..]
     else {
@@ -165,15 +140,8 @@ fn the_node_of_rank_0_collects_the_copies_of_a_folder_at_a_restart() {
 }
 
 #[test]
-fn a_gang_with_an_older_agent_gets_one_warning_instead_of_a_merge() {
-    let [_, second] = merge_tasks(["0.3.0", "0.4.0"]);
-    let tasks: Vec<MergeTask> = second.into_iter().flatten().collect();
-    assert!(matches!(tasks[..], [MergeTask::Warn { .. }]), "{tasks:?}");
-}
-
-#[test]
 fn a_program_that_never_ran_gets_no_restart_arguments() {
-    let (mut world, id) = submit("0.4.0", &single(), &[(RESTART_ARGS, "--resume")]);
+    let (mut world, id) = submit(&single(), &[(RESTART_ARGS, "--resume")]);
     world.plan();
     world.end(id, ExitStatus::Lost);
 
@@ -182,7 +150,7 @@ fn a_program_that_never_ran_gets_no_restart_arguments() {
 
 #[test]
 fn only_an_index_that_has_run_before_gets_restart_arguments() {
-    let (mut world, first) = submit("0.4.0", &Shape::array(2, 1), &[(RESTART_ARGS, "--resume")]);
+    let (mut world, first) = submit(&Shape::array(2, 1), &[(RESTART_ARGS, "--resume")]);
     assert_eq!(start(&mut world, first), Start::default());
 
     suspend_and_resume(&mut world);
@@ -195,7 +163,7 @@ fn only_an_index_that_has_run_before_gets_restart_arguments() {
 #[test]
 fn files_must_be_set_aside_unless_somebody_asked_for_the_start() {
     for (annotations, is_required) in [(&[COMMAND_LINE][..], true), (&[], false)] {
-        let (mut world, id) = submit("0.4.0", &single(), annotations);
+        let (mut world, id) = submit(&single(), annotations);
         assert_eq!(start(&mut world, id), Start::default());
         let since = world.now;
 
@@ -212,7 +180,7 @@ fn files_must_be_set_aside_unless_somebody_asked_for_the_start() {
 
 #[test]
 fn nothing_is_set_aside_for_a_job_with_a_committed_checkpoint() {
-    let (mut world, id) = submit("0.4.0", &single(), &[COMMAND_LINE]);
+    let (mut world, id) = submit(&single(), &[COMMAND_LINE]);
     start(&mut world, id);
     let generation = world.state.gang(id.job).unwrap().generation;
     let checkpoint = CheckpointId::new(generation, TrainingStep(1));
@@ -236,7 +204,7 @@ fn kills_without_progress_are_limited() {
         (&[COMMAND_LINE], 600, ExitStatus::Signal(9), None),
         (&with_arguments, 60, ExitStatus::Signal(9), None),
     ] {
-        let (mut world, id) = submit("0.4.0", &single(), annotations);
+        let (mut world, id) = submit(&single(), annotations);
         let runs = runs_until_failure(&mut world, id, seconds, |_, _| status.clone());
 
         assert_eq!(runs, expected, "{annotations:?}, {seconds} s, {status}");
@@ -249,7 +217,7 @@ fn kills_without_progress_are_limited() {
 fn a_limit_of_its_own_replaces_the_limit_of_kills() {
     let mut shape = single();
     shape.run_policy.backoff_limit = Some(25);
-    let (mut world, id) = submit("0.4.0", &shape, &[COMMAND_LINE]);
+    let (mut world, id) = submit(&shape, &[COMMAND_LINE]);
 
     assert_eq!(runs_until_failure(&mut world, id, 1, |_, _| ExitStatus::Signal(9)), Some(26));
 }
@@ -257,7 +225,7 @@ fn a_limit_of_its_own_replaces_the_limit_of_kills() {
 #[test]
 fn only_a_step_beyond_the_earlier_ones_is_progress() {
     for (steps_per_run, expected) in [(1, None), (0, Some(11))] {
-        let (mut world, id) = submit("0.4.0", &single(), &[COMMAND_LINE]);
+        let (mut world, id) = submit(&single(), &[COMMAND_LINE]);
         let runs = runs_until_failure(&mut world, id, 1, |world, run| {
             let step = Some(TrainingStep(55 + run * steps_per_run));
             report(world, id, TrainingReport { step, ..TrainingReport::default() });
@@ -265,21 +233,5 @@ fn only_a_step_beyond_the_earlier_ones_is_progress() {
         });
 
         assert_eq!(runs, expected);
-    }
-}
-
-#[test]
-fn auto_resume_on_an_old_agent_only_warns() {
-    for (version, is_supported) in [("0.5.0", false), ("0.6.0", true)] {
-        let mut world = World::with_scheduler(&[64], "0.6.0");
-        set_agent_versions(&mut world, &[version]);
-        let mut create = world.new_job("train", &Shape::ddp(1));
-        create.gang.roles[1].pod.annotations.insert(AUTO_RESUME.into(), "true".into());
-        let job = world.submit_job(create).unwrap();
-        world.settle();
-
-        assert_eq!(world.state.awaits_auto_resume(job), is_supported);
-        let has_warned = world.state.events_of(job).any(|event| event.reason.0 == "AgentTooOld");
-        assert_eq!(has_warned, !is_supported);
     }
 }

@@ -1,9 +1,9 @@
 //! Objects that own jobs, finalizers of jobs, and records that older members cannot read.
 
-use muster_model::{JobPhase, MemberId, ObjectKey, Reason, Severity, Uid, UserName};
+use muster_model::{JobPhase, ObjectKey, Reason, Severity, Uid, UserName};
 use muster_state::{
-    Accepted, AddMember, AnnounceMember, Apply, Body, Collect, CreateJob, Index, Notice, Owned,
-    PutObject, PutOwned, Reconcile, Reply, Step, UpdateJob,
+    Accepted, Apply, Body, Collect, CreateJob, Index, Notice, Owned, PutObject, PutOwned,
+    Reconcile, Reply, Step, UpdateJob,
 };
 
 use crate::world::{Shape, World, key};
@@ -16,17 +16,9 @@ fn object(name: &str) -> ObjectKey {
     ObjectKey { resource, namespace, name: name.into() }
 }
 
-pub(crate) fn announce(world: &mut World, version: &str) -> Result<Accepted, Reason> {
-    let id = MemberId(1);
-    let address = "a:1".into();
-    let announce = AnnounceMember { id, address, version: version.into() };
-    world.command(Body::AnnounceMember(announce)).into_result()
-}
-
 /// A world whose members read everything, with an object that can own jobs.
 fn world() -> World {
     let mut world = World::with_nodes(&[4]);
-    announce(&mut world, "0.2.0").unwrap();
     let put = PutObject::new(object("a"), Uid("owner".into()), "{}".into());
     world.command(Body::PutObject(put)).into_result().unwrap();
     world
@@ -165,50 +157,8 @@ fn a_job_that_a_finalizer_holds_stays_without_its_gang_until_that_lets_go() {
 }
 
 #[test]
-fn what_older_members_cannot_read_is_refused_until_the_last_one_is_upgraded() {
-    let mut world = World::with_nodes(&[4]);
-    announce(&mut world, "0.1.0").unwrap();
-    let add = |version: &str| {
-        Body::AddMember(AddMember { address: format!("of {version}"), version: version.into() })
-    };
-    world.command(add("0.2.0")).into_result().unwrap();
-    let held = |world: &World| {
-        let held = CreateJob { held: true, ..job(world, "one", "{}") };
-        Body::Apply(vec![Apply::Create(Box::new(held))])
-    };
-    let refused = world.command(held(&world));
-    assert!(matches!(refused, Reply::Rejected(Reason::MembersTooOld { .. })));
-    let before = world.state.export().map(|(_, write)| write).collect::<Vec<_>>();
-    announce(&mut world, "0.2.0").unwrap();
-    world.command(held(&world)).into_result().unwrap();
-    // From now on an older member could not read the stored data.
-    assert!(matches!(world.command(add("0.1.9")), Reply::Rejected(Reason::MembersTooOld { .. })));
-    assert!(matches!(announce(&mut world, "0.1.0"), Err(Reason::MembersTooOld { .. })));
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let level = |write: &muster_state::Write| {
-        write.value.as_deref().is_some_and(|v| text(v).contains("level"))
-    };
-    assert!(!before.iter().any(level), "older members get no field that they do not know");
-    assert!(world.state.applied() > Index(0));
-}
-
-#[test]
-fn a_changed_job_gets_no_field_that_older_members_cannot_read() {
-    let mut world = World::with_nodes(&[4]);
-    let job = world.submit("one", &Shape::ddp(3));
-    world.suspend("one", true).unwrap();
-    world.settle();
-    for (version, stored) in [("0.1.0", None), ("0.2.0", Some(2))] {
-        announce(&mut world, version).unwrap();
-        world.change("one", |gang| gang.parallelism = Some(2)).unwrap();
-        assert_eq!(world.state.job(job).unwrap().gang.parallelism, stored);
-    }
-}
-
-#[test]
 fn what_a_controller_creates_belongs_to_the_user_who_owns_its_object() {
     let mut world = world();
-    announce(&mut world, "0.3.0").unwrap();
     let user = |name: &str| Some(UserName(name.into()));
     let put = |name: &str, based_on, owner| PutObject {
         based_on,

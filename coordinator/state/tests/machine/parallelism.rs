@@ -4,13 +4,11 @@ use muster_model::{ExitStatus, GangPhase, JobId, JobPhase, Rank, ReplicaId};
 use muster_state::{Body, CordonNode};
 
 use crate::arrays::end;
-use crate::owners::announce;
 use crate::world::{Shape, World};
 
 /// Five replicas, two at a time.
 fn submitted(cores: &[u64]) -> (World, JobId) {
     let mut world = World::with_nodes(cores);
-    announce(&mut world, "0.2.0").unwrap();
     let shape = Shape { masters: 5, parallelism: Some(2), ..Shape::ddp(0) };
     let job = world.submit("sweep", &shape);
     world.settle();

@@ -5,12 +5,11 @@ use muster_model::{
     ProviderIdentity, Rank, Reason, ReplicaId, Timestamp, TokenId, Uid,
 };
 use muster_state::{
-    Basis, Body, CreateToken, IssueCredential, Order, Person, PersonChange, PersonCommand,
-    ProviderClaims, PutObject, RemoveToken, Restore, Token, TokenPurpose,
+    Basis, Body, IssueCredential, Order, Person, PersonChange, PersonCommand, ProviderClaims,
+    PutObject, RemoveToken, Restore, Token,
 };
 use serde_json::{Value, json};
 
-use crate::owners::announce;
 use crate::world::{Shape, World};
 
 use CredentialKind::{Api, Invitation, Login, Session};
@@ -20,7 +19,7 @@ const BINDINGS: &str = "rolebindings.rbac.authorization.k8s.io";
 const MAPPINGS: &str = "unixaccounts.muster.dev";
 
 fn world() -> World {
-    World::with_scheduler(&[64], "0.4.0")
+    World::with_scheduler(&[64])
 }
 
 fn name(text: &str) -> PersonName {
@@ -122,30 +121,6 @@ fn identity(world: &World, job: JobId) -> Identity {
     let (_, order) = world.state.order(ReplicaId { job, rank: Rank(0) }).expect("it is placed");
     let Order::Prepare(launch) = order.order else { panic!("{order:?}") };
     launch.account.expect("the namespace has an account").identity
-}
-
-#[test]
-fn the_users_of_an_older_version_become_people_with_the_last_upgrade() {
-    let mut world = World::with_scheduler(&[64], "0.3.0");
-    let names = ["ada", "bob", "system:serviceaccount:a:b:uid:x"];
-    for user in names {
-        let purpose = TokenPurpose::User { grants: vec![Grant::everything()] };
-        let create = CreateToken { id: id(user), hash: [7; 32], purpose, ttl: None };
-        world.command(Body::CreateToken(create)).into_result().unwrap();
-    }
-    let before = token(&world, "ada").clone();
-    let early = world.command(Body::Person(Box::new(PersonCommand::Add(change("eve", false)))));
-    assert!(matches!(early.into_result(), Err(Reason::MembersTooOld { .. })));
-
-    announce(&mut world, "0.4.0").unwrap();
-    announce(&mut world, "0.4.1").unwrap();
-    let (ada, record) = person(&world, "ada");
-    assert_eq!(record.owner.0, "ada", "her jobs and usage stay hers");
-    assert_ne!(person(&world, "bob").0, ada);
-    assert_eq!(world.state.people().iter().count(), 2);
-    assert_eq!(token(&world, "ada").holder.as_ref().map(|holder| holder.person), Some(ada));
-    assert_eq!(Token { holder: None, ..token(&world, "ada").clone() }, before);
-    assert_eq!(token(&world, names[2]).holder, None);
 }
 
 #[test]
@@ -387,7 +362,7 @@ fn a_restore_reuses_no_id_even_with_a_clock_that_is_behind() {
     let mut restored = world();
     let restore = Restore { taken: restored.now, after_epoch: 500_000 };
     restored.command(Body::Restore(restore)).into_result().unwrap();
-    announce(&mut restored, "0.4.0").unwrap();
+    restored.announce(crate::world::VERSION).unwrap();
     add(&mut restored, "bob").unwrap();
     assert!(person(&restored, "bob").0 > person(&original, "ada").0);
 }

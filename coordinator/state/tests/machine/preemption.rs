@@ -8,12 +8,10 @@ use muster_model::{
 };
 use muster_state::{Accepted, CreateJob, Order};
 
-use crate::owners::announce;
 use crate::world::{Shape, World};
 
 fn world(cores: &[u64]) -> World {
     let mut world = World::with_nodes(cores);
-    announce(&mut world, "0.3.0").unwrap();
     world
 }
 
@@ -154,7 +152,7 @@ fn a_nomination_ends_when_its_job_is_bound_suspended_or_changed() {
 
 #[test]
 fn an_elastic_victim_shrinks_and_stops_only_below_its_minimum() {
-    let mut world = World::with_scheduler(&[1, 1, 1], "0.3.0");
+    let mut world = World::with_scheduler(&[1, 1, 1]);
     let low =
         start(&mut world, "low", &Shape { masters: 0, min_workers: Some(2), ..Shape::ddp(3) });
     let [first, given_up, last] = nodes_of(&world, low)[..] else { panic!("not three replicas") };
@@ -201,20 +199,4 @@ fn a_victim_gets_time_for_its_signal_and_learns_no_name_of_another_namespace() {
     assert_eq!(order.training.unwrap().signal_lead, Some(Millis::from_secs(45)));
     let message = world.message(low, ConditionType::Restarting);
     assert!(message.contains("another namespace") && !message.contains("secret"), "{message}");
-}
-
-#[test]
-fn nothing_is_preempted_while_a_member_is_older() {
-    let mut world = World::with_scheduler(&[1, 1], "0.2.0");
-    let low =
-        start(&mut world, "low", &Shape { masters: 0, min_workers: Some(1), ..Shape::ddp(2) });
-    let high = world.submit("high", &Shape::ddp(0));
-    world.advance(Millis::from_secs(3600));
-    world.settle();
-    let victims = vec![victim(&world, low, &[])];
-    assert!(matches!(preempt(&mut world, high, &[0], victims), Err(Reason::MembersTooOld { .. })));
-
-    announce(&mut world, "0.3.0").unwrap();
-    world.settle();
-    assert_eq!([low, high].map(|job| nodes_of(&world, job).len()), [1, 1]);
 }

@@ -3,7 +3,6 @@
 use muster_model::{ExitStatus, Rank, Reason, ReplicaId};
 use muster_state::{Body, ChangeQuorum, GroupHost, Quorum};
 
-use crate::owners::announce;
 use crate::world::{Shape, World};
 
 #[test]
@@ -20,9 +19,6 @@ fn a_quorum_needs_a_new_id_and_whole_gangs_and_goes_with_its_last_job() {
         Body::ChangeQuorum(ChangeQuorum { lighthouse: "default/x".into(), quorum })
     };
     let first = proposal(&world);
-    let refused = world.command(first.clone()).into_result();
-    assert!(matches!(refused, Err(Reason::MembersTooOld { .. })));
-    announce(&mut world, "0.2.0").expect("it may");
     world.command(first.clone()).into_result().expect("it is the first");
     assert!(matches!(world.command(first).into_result(), Err(Reason::StalePlan { .. })));
     world.command(proposal(&world)).into_result().expect("its id is new");

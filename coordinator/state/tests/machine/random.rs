@@ -12,7 +12,7 @@ use muster_model::{
 use muster_state::{Body, NodeTopology, PutObject, Reported, State};
 use proptest::prelude::*;
 
-use crate::world::{Shape, World, key};
+use crate::world::{Shape, VERSION, World, key, previous_version};
 use crate::{admission, cancellation, earlier_runs};
 
 #[derive(Debug, Clone)]
@@ -362,10 +362,10 @@ proptest! {
     #[test]
     #[ignore = "verify: takes more than a few seconds"]
     fn any_history_keeps_the_invariants_and_every_job_ends(
-        version in proptest::sample::select(vec!["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"]),
+        version in proptest::sample::select(vec![previous_version(), VERSION.to_owned()]),
         steps in proptest::collection::vec(step(), 1..80)
     ) {
-        let mut world = World::with_scheduler(&[2, 3], version);
+        let mut world = World::of_version(&[2, 3], &version);
         add_priority_class(&mut world);
         world.policy.usage.max_records = 2;
         let mut cpu_millis = 0;
@@ -375,10 +375,8 @@ proptest! {
             take(&mut world, step);
             cpu_millis += millicores * world.now.since(before).0 / 1000;
         }
-        if matches!(version, "0.3.0" | "0.4.0" | "0.5.0" | "0.6.0") {
-            let counted = crate::usage::total(&world.state, world.now);
-            prop_assert_eq!(counted.map_or(0, |sum| sum.cpu_millis), cpu_millis);
-        }
+        let counted = crate::usage::total(&world.state, world.now);
+        prop_assert_eq!(counted.map_or(0, |sum| sum.cpu_millis), cpu_millis);
         heal(&mut world);
         prop_assert_eq!(unfinished(&world.state), []);
         for (id, _) in world.state.tables().nodes.iter() {

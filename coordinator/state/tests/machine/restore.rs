@@ -26,7 +26,7 @@ fn fragile() -> Shape {
 
 #[test]
 fn a_job_that_has_ended_since_the_backup_runs_again_at_no_cost_and_others_continue() {
-    let mut world = World::with_scheduler(&[4], "0.3.0");
+    let mut world = World::with_scheduler(&[4]);
     let [ended, running] = ["ended", "running"].map(|name| world.submit(name, &fragile()));
     world.settle();
     let fence = world.state.gang(running).unwrap().fence();
@@ -51,7 +51,7 @@ fn a_job_that_has_ended_since_the_backup_runs_again_at_no_cost_and_others_contin
 
 #[test]
 fn ids_and_attempts_that_agents_may_still_use_are_skipped() {
-    let mut world = World::with_scheduler(&[8], "0.3.0");
+    let mut world = World::with_scheduler(&[8]);
     let preparing = world.submit("preparing", &fragile());
     world.plan();
     let waiting = world.submit("waiting", &fragile());
@@ -69,11 +69,11 @@ fn ids_and_attempts_that_agents_may_still_use_are_skipped() {
 
 #[test]
 fn a_restore_whose_clock_is_behind_a_known_epoch_gets_a_later_one() {
-    let mut ahead = World::with_scheduler(&[4], "0.3.0");
+    let mut ahead = World::with_scheduler(&[4]);
     restore_a_day_later(&mut ahead);
     let last_job = ahead.submit("job", &fragile());
 
-    let mut later = World::with_scheduler(&[4], "0.3.0");
+    let mut later = World::with_scheduler(&[4]);
     let restore = Restore { taken: later.now, after_epoch: ahead.state.epoch() };
     later.command(Body::Restore(restore)).into_result().unwrap();
     assert!(later.state.epoch() > ahead.state.epoch());
@@ -82,7 +82,7 @@ fn a_restore_whose_clock_is_behind_a_known_epoch_gets_a_later_one() {
 
 #[test]
 fn a_state_counts_as_recently_restored_for_thirty_days() {
-    let mut world = World::with_scheduler(&[4], "0.3.0");
+    let mut world = World::with_scheduler(&[4]);
     assert!(!world.state.is_recently_restored(world.now));
 
     restore_a_day_later(&mut world);
@@ -92,7 +92,7 @@ fn a_state_counts_as_recently_restored_for_thirty_days() {
 
 #[test]
 fn a_restore_does_not_repeat_a_deletion_or_a_move_of_data() {
-    let mut world = World::with_scheduler(&[4], "0.4.0");
+    let mut world = World::with_scheduler(&[4]);
     let node = *world.agents.keys().next().unwrap();
     let claim = |name: &str, phase| DataUpdate {
         key: DataKey {

@@ -9,11 +9,9 @@ use std::path::{Path, PathBuf};
 
 use muster_model::observation::{Observation, OtherRuns, Output, Writer};
 use muster_model::run_record::LeftOut;
-use muster_model::{
-    ExitStatus, JobId, JobKey, JobName, NodeId, NodeName, Rank, ReplicaId, Resources, Uid,
-};
+use muster_model::{ExitStatus, JobId, JobKey, JobName, NodeId, Rank, ReplicaId, Uid};
 use muster_outputs::in_place::{Doubt, Finding, Journal, Rival, Role, Source, Version};
-use muster_state::{Body, ObservedRun, Owned, RecordCode, RegisterNode, Reported, Restore, State};
+use muster_state::{Body, ObservedRun, Owned, RecordCode, Reported, Restore, State};
 
 use crate::world::{Shape, World, key};
 
@@ -90,21 +88,11 @@ impl Run {
 }
 
 impl History {
-    fn new(seed: u64, version: &str) -> Self {
-        let mut world = World::with_scheduler(&[], version);
+    fn new(seed: u64) -> Self {
+        let mut world = World::with_scheduler(&[]);
         world.skips_checks = seed != 3;
         for name in ["a", "b"].into_iter().take(1 + usize::from(seed.is_multiple_of(3))) {
-            let node = world.register(name, 2);
-            let known = world.state.node(node).unwrap().clone();
-            world.command(Body::RegisterNode(RegisterNode {
-                version: version.into(),
-                agent: format!("agent of {name}"),
-                ..RegisterNode::new(
-                    NodeName::new(name).unwrap(),
-                    known.address,
-                    Resources::new().with("cpu", 2000),
-                )
-            }));
+            world.register(name, 2);
         }
         Self {
             world,
@@ -377,11 +365,11 @@ impl History {
 }
 
 /// Returns the first seed with each fault, and how many models were fetched.
-fn explore(seeds: u64, version: &str) -> (BTreeMap<Fault, u64>, usize) {
+fn explore(seeds: u64) -> (BTreeMap<Fault, u64>, usize) {
     let mut faults = BTreeMap::new();
     let mut fetched = 0;
     for seed in 1..=seeds {
-        let mut history = History::new(seed, version);
+        let mut history = History::new(seed);
         for step in 1..=STEPS_OF_HISTORY {
             history.step();
             if step.is_multiple_of(10) {
@@ -397,11 +385,9 @@ fn explore(seeds: u64, version: &str) -> (BTreeMap<Fault, u64>, usize) {
 }
 
 fn assert_true_records(seeds: u64) {
-    for version in ["0.6.0", "0.7.0"] {
-        let (faults, fetched) = explore(seeds / 2, version);
-        assert_eq!(faults, BTreeMap::new(), "{version}");
-        assert!(fetched as u64 > seeds / 2, "refusing everything is no solution: {fetched}");
-    }
+    let (faults, fetched) = explore(seeds);
+    assert_eq!(faults, BTreeMap::new());
+    assert!(fetched as u64 > seeds, "refusing everything is no solution: {fetched}");
 }
 
 #[test]
@@ -413,11 +399,4 @@ fn a_run_is_what_its_record_says() {
 #[ignore = "long: 10,000 histories"]
 fn a_run_is_what_its_record_says_in_many_histories() {
     assert_true_records(10_000);
-}
-
-/// Beside a member of 0.5, the state stores neither observations nor the numbers of deleted runs.
-#[test]
-fn the_histories_find_each_fault_without_its_fix() {
-    let found = Vec::from_iter(explore(100, "0.5.0").0.into_keys());
-    assert_eq!(found, [Fault::OtherRunsModel, Fault::FalseSettings, Fault::ReusedName]);
 }

@@ -9,7 +9,7 @@ use crate::world::{Shape, World};
 
 #[test]
 fn runs_share_a_value_until_the_last_of_them_is_deleted() {
-    let mut world = World::with_scheduler(&[4], "0.5.0");
+    let mut world = World::with_scheduler(&[4]);
     let left_out = LeftOut { paths: vec!["data".into()], ..LeftOut::default() };
     let jobs = ["a", "b"].map(|name| finish(&mut world, name, &Shape::ddp(0)));
     for job in [jobs[0], jobs[1], jobs[1]] {
@@ -36,7 +36,7 @@ fn runs_share_a_value_until_the_last_of_them_is_deleted() {
 
 #[test]
 fn a_mark_keeps_an_archived_run_that_retention_has_already_selected() {
-    let mut world = World::with_scheduler(&[4], "0.7.0");
+    let mut world = World::with_scheduler(&[4]);
     let job = finish(&mut world, "best", &Shape::ddp(0));
     let stored = world.state.job(job).unwrap().clone();
     world.command(Body::ArchiveJobs(vec![job]));
@@ -73,7 +73,7 @@ fn resume_with_image(world: &mut World, job: JobId, image: String) {
 
 #[test]
 fn a_generation_has_its_own_inputs_or_none() {
-    let mut world = World::with_scheduler(&[4], "0.5.0");
+    let mut world = World::with_scheduler(&[4]);
     let job = finish(&mut world, "a", &Shape::ddp(0));
     let mut generations = Vec::new();
     for change in 0..20 {

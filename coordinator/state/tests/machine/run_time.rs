@@ -4,18 +4,11 @@ use muster_model::{
     Action, Admission, ConditionType, JobId, JobPhase, Millis, NodeId, Placement, RunPolicy,
 };
 
-use crate::owners::announce;
 use crate::world::{Shape, World};
 
 fn limited(seconds: u64) -> Shape {
     let active_deadline = Some(Millis::from_secs(seconds));
     Shape { run_policy: RunPolicy { active_deadline, ..RunPolicy::default() }, ..Shape::ddp(0) }
-}
-
-fn world(version: &str) -> World {
-    let mut world = World::with_nodes(&[1]);
-    announce(&mut world, version).unwrap();
-    world
 }
 
 /// Checks that a running job fails after exactly this many seconds.
@@ -30,7 +23,7 @@ fn assert_time_left(world: &mut World, job: JobId, seconds: u64) {
 
 #[test]
 fn waiting_does_not_count_and_the_time_before_an_eviction_does() {
-    let mut world = world("0.3.0");
+    let mut world = World::with_nodes(&[1]);
     let job = world.submit("job", &limited(10));
     world.advance(Millis::from_secs(100));
     world.settle();
@@ -50,7 +43,7 @@ fn a_suspension_resets_the_deadline_but_not_the_execution_limit() {
     for (execution_limit, left, setting) in
         [(20, 10, "activeDeadlineSeconds"), (15, 7, "max-exec-time")]
     {
-        let mut world = world("0.3.0");
+        let mut world = World::with_nodes(&[1]);
         let job = world.submit("job", &limited(10));
         let limit = Some(Millis::from_secs(execution_limit));
         world.change("job", |gang| gang.scheduling.execution_limit = limit).unwrap();
@@ -66,7 +59,7 @@ fn a_suspension_resets_the_deadline_but_not_the_execution_limit() {
 
 #[test]
 fn the_limit_of_the_queue_ends_a_job() {
-    let mut world = world("0.3.0");
+    let mut world = World::with_nodes(&[1]);
     let job = world.submit("job", &Shape::ddp(0));
     let admission = Admission { time_limit: Some(Millis::from_secs(5)), ..Admission::default() };
     let attempt = world.state.gang(job).unwrap().attempt;
@@ -74,16 +67,4 @@ fn the_limit_of_the_queue_ends_a_job() {
     world.schedule(Action::Bind(Placement { job, attempt, slots, admission })).unwrap();
     assert_time_left(&mut world, job, 5);
     assert!(world.message(job, ConditionType::Failed).contains("the time limit of its queue (5s)"));
-}
-
-#[test]
-fn after_an_upgrade_a_running_job_keeps_its_deadline_and_a_waiting_one_gets_its_whole_time() {
-    let mut world = world("0.2.0");
-    let running = world.submit("running", &limited(20));
-    let waiting = world.submit("waiting", &limited(10));
-    world.settle();
-    world.advance(Millis::from_secs(5));
-    announce(&mut world, "0.3.0").unwrap();
-    assert_time_left(&mut world, running, 15);
-    assert_time_left(&mut world, waiting, 10);
 }

@@ -208,7 +208,6 @@ fn the_rank_that_was_killed_is_blamed_and_not_the_one_that_noticed_first() {
 #[test]
 fn the_first_exception_that_is_not_about_a_peer_is_the_message() {
     let (mut world, job) = running(&Shape { restart: RestartPolicy::ExitCode, ..Shape::ddp(3) });
-    crate::owners::announce(&mut world, "0.2.0").unwrap();
     world.raise(rank(job, 0), "RuntimeError: Connection closed by peer [10.0.0.3]:4711");
     world.raise(rank(job, 1), "RuntimeError: Read error: Connection reset by peer");
     world.raise(rank(job, 2), "KeyError: 'label'");
@@ -614,7 +613,6 @@ fn a_placement_that_no_longer_fits_is_refused() {
 #[test]
 fn events_are_counted_when_they_repeat_and_bounded_in_number() {
     let mut world = World::with_nodes(&[4]);
-    crate::owners::announce(&mut world, "0.3.0").unwrap();
     let job = world.submit("ddp", &Shape::ddp(2));
     world.settle();
     for round in 0..300 {

@@ -11,7 +11,7 @@ use crate::world::{Shape, World};
 /// Registers a node with two GPUs.
 fn register(world: &mut World, name: &str, can_share: bool) -> NodeId {
     let label = can_share.then(|| (GPU_SHARING.to_owned(), "true".to_owned()));
-    world.register_with_gpus(name, 2, "0", BTreeMap::from_iter(label))
+    world.register_with_gpus(name, 2, BTreeMap::from_iter(label))
 }
 
 /// Submits one replica with a share of a GPU, or else with a whole one.

@@ -8,7 +8,7 @@ use muster_model::{
 use muster_state::{Accepted, Apply, Body, DataRole, Order, Place};
 use proptest::prelude::*;
 
-use crate::claims::{list, listed_world, register};
+use crate::claims::{list, listed_world};
 use crate::world::{Shape, World};
 
 const CLAIM: &str = "files";
@@ -144,18 +144,6 @@ fn the_time_limit_of_a_step_counts_only_that_step() {
 }
 
 #[test]
-fn members_of_0_3_get_initializers_as_init_containers_and_no_later_steps() {
-    let mut world = World::with_scheduler(&[8], "0.3.0");
-    let refusal = submit(&mut world, vec![step(0, 1), step(0, 1), step(0, 1)]).unwrap_err();
-    assert!(matches!(refusal, Reason::MembersTooOld { .. }), "{refusal}");
-
-    let job = start(&mut world, vec![step(0, 1), step(2, 2)]);
-    let gang = &world.state.job(job).unwrap().gang;
-    assert_eq!((gang.size(), gang.steps.is_some()), (3, false));
-    assert!(gang.roles.iter().all(|role| role.pod.init_containers.len() == 1));
-}
-
-#[test]
 fn a_step_that_creates_a_claim_starts_when_another_node_begins_to_suit_the_training() {
     let (mut world, nodes) = listed_world(&[4, 4]);
     world.label(nodes[0], &["pool=training"]).unwrap();
@@ -215,9 +203,13 @@ fn a_claim_of_the_job_follows_a_training_that_does_not_fit_on_the_node_of_its_in
 }
 
 #[test]
-fn initializers_run_in_every_replica_while_an_agent_is_too_old_to_copy_their_files() {
+fn initializers_run_in_every_replica_while_a_node_cannot_copy_their_files() {
     let (mut world, nodes) = listed_world(&[8, 8]);
-    register(&mut world, nodes[1], "0.3.0");
+    let node = world.state.node(nodes[1]).unwrap().clone();
+    let without_peer_address =
+        muster_state::RegisterNode::new(node.name, node.address, node.capacity);
+    let register = muster_state::RegisterNode { agent: node.agent, ..without_peer_address };
+    world.command(muster_state::Body::RegisterNode(register)).into_result().unwrap();
     let steps = vec![with_claim(step(0, 1)), with_claim(step(1, 8))];
     let job = start(&mut world, steps.clone());
     assert_eq!(world.phase(job), Some(JobPhase::Running));
@@ -230,20 +222,6 @@ fn initializers_run_in_every_replica_while_an_agent_is_too_old_to_copy_their_fil
     };
     world.change("job", admit_again).unwrap();
     assert_eq!(world.state.job(job).unwrap().gang.steps, None);
-}
-
-#[test]
-fn a_step_waits_rather_than_start_on_an_agent_that_would_not_copy_its_files() {
-    let (mut world, nodes) = listed_world(&[8, 8]);
-    register(&mut world, nodes[1], "0.3.0");
-    let job = start(&mut world, [step(0, 1), step(1, 8), step(0, 1)].map(with_claim).into());
-    end_master(&mut world, job, 0);
-    world.settle();
-    assert_eq!((position(&world, job), world.gang_phase(job)), (1, GangPhase::Waiting));
-
-    register(&mut world, nodes[1], "0.4.0");
-    world.settle();
-    assert_eq!(world.phase(job), Some(JobPhase::Running));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use muster_state::{State, Write};
+use muster_state::{Level, State, Write};
 use serde::Deserialize;
 
 /// The number of the table whose keys end with the kind of a timer.
@@ -167,19 +167,16 @@ fn enclosed(text: &str, open: char, close: char) -> Option<&str> {
 
 #[test]
 fn unknown_tables_fields_and_variants_and_missing_fields_are_found() {
-    let check = |version: usize, table, record: serde_json::Value| {
+    let check = |table, record: serde_json::Value| {
         let value = Some(rmp_serde::to_vec_named(&record).unwrap());
-        let mut problems = SCHEMAS[version].unreadable(&Write { table, key: Vec::new(), value });
+        let mut problems = SCHEMAS[0].unreadable(&Write { table, key: Vec::new(), value });
         problems.sort();
         problems
     };
-    let meta = serde_json::json!({"next_job": 1, "next_node": 1, "next_event": 1, "level": 1});
-    assert_eq!(
-        check(0, 1, meta.clone()),
-        ["version 0.1 does not know Meta.level", "version 0.1 requires Meta.now"]
-    );
-    assert_eq!(check(1, 1, meta), ["version 0.2 requires Meta.now"]);
-    assert_eq!(check(0, 16, serde_json::json!([])), ["version 0.1 does not know Table::16"]);
+    let problem = |text| format!("version {} {text}", Level::PREVIOUS);
+    let meta = serde_json::json!({"next_job": 1, "next_node": 1, "next_event": 1, "mood": 1});
+    assert_eq!(check(1, meta), [problem("does not know Meta.mood"), problem("requires Meta.now")]);
+    assert_eq!(check(200, serde_json::json!([])), [problem("does not know Table::200")]);
     let member = serde_json::json!({"address": "", "version": "", "joined": 1, "phase": "Paused"});
-    assert_eq!(check(1, 10, member), ["version 0.2 does not know MemberPhase::Paused"]);
+    assert_eq!(check(10, member), [problem("does not know MemberPhase::Paused")]);
 }

@@ -14,7 +14,7 @@ fn put(world: &mut World, resource: &str, json: &str) -> Result<Accepted, Reason
 
 #[test]
 fn a_job_ends_stays_out_of_the_archive_and_is_deleted_despite_a_finalizer() {
-    let mut world = World::with_scheduler(&[4], "0.5.0");
+    let mut world = World::with_scheduler(&[4]);
     let create = world.new_job("torn", &Shape::ddp(0));
     let job = world.submit_job(CreateJob { manifest: "{".into(), held: true, ..create }).unwrap();
     world.settle();
@@ -30,7 +30,7 @@ fn a_job_ends_stays_out_of_the_archive_and_is_deleted_despite_a_finalizer() {
 
 #[test]
 fn only_the_commands_that_depend_on_it_are_refused() {
-    let mut world = World::with_scheduler(&[4], "0.5.0");
+    let mut world = World::with_scheduler(&[4]);
     assert!(matches!(put(&mut world, "secrets", "{"), Err(Reason::Unreadable(_))));
 
     let bindings = "rolebindings.rbac.authorization.k8s.io";
@@ -45,7 +45,7 @@ fn only_the_commands_that_depend_on_it_are_refused() {
 
 #[test]
 fn the_copies_of_a_claim_are_kept_apart() {
-    let mut world = World::with_scheduler(&[4], "0.5.0");
+    let mut world = World::with_scheduler(&[4]);
     put(&mut world, "persistentvolumeclaims", muster_model::annotations::PER_NODE).unwrap();
     assert!(world.state.is_per_node("default", "a"));
 }

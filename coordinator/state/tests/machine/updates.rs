@@ -3,7 +3,7 @@
 use muster_model::curves::{Axis, CurveReport, Point, ReportedCurve, Series, Source};
 use muster_model::{
     ExitStatus, JobId, Metric, MetricsSource, MetricsSpec, Millis, Progress, Rank, ReplicaId,
-    StepOutputs, Timestamp, TrainingReport, TrainingStep,
+    StepOutputs, Timestamp,
 };
 use muster_state::{Accepted, Apply, Body, Reported};
 
@@ -40,7 +40,6 @@ fn readiness_belongs_to_a_generation_and_the_newest_progress_to_the_job() {
 #[test]
 fn metrics_last_as_long_as_the_job_that_nobody_owns() {
     let mut world = World::with_nodes(&[2]);
-    crate::owners::announce(&mut world, "0.2.0").expect("it may");
     let job = world.submit("ddp", &Shape::ddp(0));
     world.settle();
     let id = ReplicaId { job, rank: Rank(0) };
@@ -105,7 +104,6 @@ fn restart(world: &mut World, id: ReplicaId) {
 #[test]
 fn the_extremes_of_metrics_cover_all_attempts() {
     let mut world = World::with_nodes(&[2, 2]);
-    crate::owners::announce(&mut world, "0.4.0").expect("it may");
     let id = ReplicaId { job: submit_measured(&mut world), rank: Rank(0) };
     let uid = world.state.job(id.job).expect("it is there").uid.clone();
     assert_eq!(report_loss(&mut world, id, &["9", "2", "3"]), ["2", "9", "3"]);
@@ -128,22 +126,9 @@ fn the_extremes_of_metrics_cover_all_attempts() {
 }
 
 #[test]
-fn metrics_of_earlier_attempts_are_not_stored_while_a_member_would_ignore_them() {
-    let mut world = World::with_nodes(&[2, 2]);
-    crate::owners::announce(&mut world, "0.3.0").expect("it may");
-    let id = ReplicaId { job: submit_measured(&mut world), rank: Rank(0) };
-    report_loss(&mut world, id, &["2"]);
-    restart(&mut world, id);
-    assert_eq!(report_loss(&mut world, id, &["5"]), ["5", "5", "5"]);
-    assert_eq!(world.state.tables().metrics.len(), 1);
-}
-
-#[test]
-fn curves_are_stored_once_in_a_form_that_all_members_read_and_shrink_in_the_archive() {
-    let mut training = TrainingReport::default();
+fn curves_shrink_in_the_archive_and_go_with_their_job() {
     let mut series = Series::default();
     for step in 1..=100 {
-        training.curves.push("loss", TrainingStep(step), &step.to_string());
         series.points.push(Point::new(step, step as f64));
     }
     let loss = ReportedCurve {
@@ -153,69 +138,49 @@ fn curves_are_stored_once_in_a_form_that_all_members_read_and_shrink_in_the_arch
     };
     let report = CurveReport { curves: [("loss".into(), loss)].into(), ..CurveReport::default() };
 
-    for (version, has_summary) in [("0.3.0", false), ("0.4.0", true)] {
-        let mut world = World::with_scheduler(&[2], version);
-        let job = world.submit("ddp", &Shape::ddp(0));
-        world.settle();
-        let id = ReplicaId { job, rank: Rank(0) };
-        let replica = world.state.replica(id).expect("it is placed").clone();
-        let training = Reported::Training(Box::new(training.clone()));
-        for change in [training.clone(), Reported::Curves(report.clone()), training] {
-            world.report(replica.node, id, replica.fence, change);
-        }
-        let loss = |world: &World| world.state.curves(job).unwrap().get("loss").unwrap().clone();
-        assert_eq!(loss(&world).points.len(), 100);
-        let timeline = world.state.tables().timelines.get(&job).expect("it has reported");
-        assert_eq!(timeline.curves.is_empty(), has_summary);
+    let mut world = World::with_scheduler(&[2]);
+    let job = world.submit("ddp", &Shape::ddp(0));
+    world.settle();
+    let id = ReplicaId { job, rank: Rank(0) };
+    let replica = world.state.replica(id).expect("it is placed").clone();
+    world.report(replica.node, id, replica.fence, Reported::Curves(report));
+    let loss = |world: &World| world.state.curves(job).unwrap().get("loss").unwrap().clone();
+    assert_eq!(loss(&world).points.len(), 100);
 
-        world.end(id, ExitStatus::Code(0));
-        world.settle();
-        world.command(Body::ArchiveJobs(vec![job])).into_result().unwrap();
-        assert_eq!(loss(&world).points.len() <= 32, has_summary);
-        assert_eq!(loss(&world).max(), Some(Point::new(100, 100.0)));
-        world.delete("ddp").expect("it may go");
-        world.settle();
-        assert_eq!(world.state.curves(job), None);
-    }
+    world.end(id, ExitStatus::Code(0));
+    world.settle();
+    world.command(Body::ArchiveJobs(vec![job])).into_result().unwrap();
+    assert!(loss(&world).points.len() <= 32);
+    assert_eq!(loss(&world).max(), Some(Point::new(100, 100.0)));
+    world.delete("ddp").expect("it may go");
+    world.settle();
+    assert_eq!(world.state.curves(job), None);
 }
 
 #[test]
-fn the_outputs_of_a_step_are_the_same_from_old_and_new_agents_and_members() {
+fn the_outputs_of_a_step_are_stored_until_its_job_is_deleted() {
     let values = [("sum".to_owned(), "3".to_owned())].into();
     let outputs = StepOutputs { values, error: Some("too large".into()) };
-    let metric = |name: &str, value: &str| Metric::new(name.into(), Timestamp(1), value.into());
-    let from_old_agent =
-        Reported::Metrics(vec![metric("sum", "3"), metric("/trouble", "too large")]);
-    for (version, rows) in [("0.2.0", (1, 0)), ("0.3.0", (0, 1))] {
-        for report in [from_old_agent.clone(), Reported::Outputs(outputs.clone())] {
-            let mut world = World::with_nodes(&[2]);
-            crate::owners::announce(&mut world, version).expect("it may");
-            let mut body = world.create("step", &Shape::ddp(0));
-            let Body::Apply(all) = &mut body else { panic!("it applies") };
-            let Apply::Create(create) = &mut all[0] else { panic!("it creates") };
-            create.gang.metrics =
-                Some(StepOutputs::request([("sum".into(), "/out/sum".into())].into()));
-            let Ok(Accepted::Applied(jobs)) = world.command(body).into_result() else {
-                panic!("it is accepted")
-            };
-            let job = jobs[0];
-            world.settle();
-            let id = ReplicaId { job, rank: Rank(0) };
-            let replica = world.state.replica(id).expect("it is placed").clone();
-            world.report(replica.node, id, replica.fence, report);
-            assert_eq!(
-                world.state.step_outputs(world.state.job(job).expect("it is there")),
-                outputs
-            );
+    let mut world = World::with_nodes(&[2]);
+    let mut body = world.create("step", &Shape::ddp(0));
+    let Body::Apply(all) = &mut body else { panic!("it applies") };
+    let Apply::Create(create) = &mut all[0] else { panic!("it creates") };
+    create.gang.metrics = Some(StepOutputs::request([("sum".into(), "/out/sum".into())].into()));
+    let Ok(Accepted::Applied(jobs)) = world.command(body).into_result() else {
+        panic!("it is accepted")
+    };
+    let job = jobs[0];
+    world.settle();
+    let id = ReplicaId { job, rank: Rank(0) };
+    let replica = world.state.replica(id).expect("it is placed").clone();
+    world.report(replica.node, id, replica.fence, Reported::Outputs(outputs.clone()));
+    assert_eq!(world.state.step_outputs(world.state.job(job).expect("it is there")), outputs);
 
-            let stored = |world: &World| {
-                (world.state.tables().metrics.len(), world.state.tables().outputs.len())
-            };
-            assert_eq!(stored(&world), rows, "members of {version}");
-            world.end(id, ExitStatus::Code(0));
-            world.delete("step").expect("it may go");
-            world.settle();
-            assert_eq!(stored(&world), (0, 0));
-        }
-    }
+    let stored =
+        |world: &World| (world.state.tables().metrics.len(), world.state.tables().outputs.len());
+    assert_eq!(stored(&world), (0, 1));
+    world.end(id, ExitStatus::Code(0));
+    world.delete("step").expect("it may go");
+    world.settle();
+    assert_eq!(stored(&world), (0, 0));
 }

@@ -8,7 +8,6 @@ use muster_state::{
     UsageSummary,
 };
 
-use crate::owners::announce;
 use crate::world::{Shape, World, key};
 
 const HOUR: Millis = Millis(3_600_000);
@@ -44,13 +43,12 @@ fn records(world: &World) -> Vec<UsageRecord> {
 }
 
 /// A cluster with one node of two GPUs for each type.
-fn cluster(version: &str, gpu_types: &[&str]) -> World {
-    cluster_of(GpuVendor::Nvidia, version, gpu_types)
+fn cluster(gpu_types: &[&str]) -> World {
+    cluster_of(GpuVendor::Nvidia, gpu_types)
 }
 
-fn cluster_of(vendor: GpuVendor, version: &str, gpu_types: &[&str]) -> World {
+fn cluster_of(vendor: GpuVendor, gpu_types: &[&str]) -> World {
     let mut world = World::new();
-    announce(&mut world, version).unwrap();
     for (index, gpu_type) in gpu_types.iter().enumerate() {
         let id = world.register(&format!("n{index}"), 2);
         let node = world.state.node(id).unwrap().clone();
@@ -95,7 +93,7 @@ fn succeed(world: &mut World, job: JobId, rank: u32) {
 
 #[test]
 fn an_attempt_counts_while_it_runs_and_its_record_outlives_the_job() {
-    let mut world = cluster("0.3.0", &["A100", "H100"]);
+    let mut world = cluster(&["A100", "H100"]);
     start(&mut world, "first", &Shape::ddp(2));
     start(&mut world, "second", &Shape::ddp(3));
     world.advance(HOUR);
@@ -119,7 +117,7 @@ fn an_attempt_counts_while_it_runs_and_its_record_outlives_the_job() {
 
 #[test]
 fn the_type_of_amd_gpus_is_recorded() {
-    let mut world = cluster_of(GpuVendor::Amd, "0.4.0", &["MI300X"]);
+    let mut world = cluster_of(GpuVendor::Amd, &["MI300X"]);
     start_on(GpuVendor::Amd, &mut world, "train", &Shape::ddp(1));
     world.advance(HOUR);
     assert_eq!(records(&world)[0].gpus.keys().collect::<Vec<_>>(), ["MI300X"]);
@@ -127,7 +125,7 @@ fn the_type_of_amd_gpus_is_recorded() {
 
 #[test]
 fn each_size_of_an_elastic_gang_is_an_attempt() {
-    let mut world = cluster("0.3.0", &["A100", "A100"]);
+    let mut world = cluster(&["A100", "A100"]);
     start(&mut world, "elastic", &Shape { masters: 0, min_workers: Some(1), ..Shape::ddp(4) });
     world.advance(HOUR);
     world.scale("elastic", 2).unwrap();
@@ -142,7 +140,7 @@ fn each_size_of_an_elastic_gang_is_an_attempt() {
 
 #[test]
 fn each_index_has_its_own_record() {
-    let mut world = cluster("0.3.0", &["A100"]);
+    let mut world = cluster(&["A100"]);
     let job =
         start(&mut world, "sweep", &Shape { masters: 0, parallelism: Some(2), ..Shape::ddp(3) });
     for rank in 0..3 {
@@ -160,7 +158,7 @@ fn each_index_has_its_own_record() {
 
 #[test]
 fn old_records_are_summarized_without_changing_the_sums() {
-    let mut world = cluster("0.3.0", &["A100"]);
+    let mut world = cluster(&["A100"]);
     world.policy.usage = UsageLimits { max_records: 2, max_summaries: 4, ..UsageLimits::default() };
     for count in 1..=30 {
         let job = start(&mut world, &format!("job-{count}"), &Shape::ddp(0));
@@ -180,16 +178,4 @@ fn old_records_are_summarized_without_changing_the_sums() {
     };
     let rows = world.state.usage_report(second_day, Grouping::default());
     assert_eq!(rows.values().map(|row| row.gpu_millis).sum::<u64>(), DAY.0);
-}
-
-#[test]
-fn a_job_that_runs_during_the_upgrade_counts_from_then_on() {
-    let mut world = cluster("0.2.0", &["A100"]);
-    let job = start(&mut world, "old", &Shape::ddp(1));
-    world.advance(HOUR);
-    assert_eq!((world.state.job(job).unwrap().owner.clone(), records(&world).len()), (None, 0));
-    announce(&mut world, "0.3.0").unwrap();
-    world.advance(HOUR);
-    let [record] = &records(&world)[..] else { panic!("the job holds resources") };
-    assert_eq!((&record.user, record.gpu_millis()), (&UserName::unknown(), 2 * HOUR.0));
 }

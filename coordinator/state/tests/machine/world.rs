@@ -6,20 +6,28 @@ use std::collections::BTreeMap;
 use muster_coordinator_core::Planner;
 use muster_model::{
     Action, ArrayPolicy, ConditionType, ContainerSpec, Elastic, Exit, ExitStatus, Fence, GangPhase,
-    GangSpec, GenerationContext, JobId, JobKey, JobKind, JobName, JobPhase, LabelChange, Millis,
-    Namespace, Naming, NodeId, NodeName, PodSpec, Reason, Rendezvous, ReplicaId, RequestId,
+    GangSpec, GenerationContext, JobId, JobKey, JobKind, JobName, JobPhase, LabelChange, MemberId,
+    Millis, Namespace, Naming, NodeId, NodeName, PodSpec, Reason, Rendezvous, ReplicaId, RequestId,
     Resources, RestartPolicy, RoleIndex, RoleName, RoleSpec, RunPolicy, SchedulingPolicy,
     SuccessRule, Timestamp, Toleration, Uid,
 };
 use muster_state::{
-    Accepted, Apply, Body, Changes, Command, CordonNode, CreateJob, CutOff, DeleteJob, Effect,
-    EvictGang, Index, LabelNode, NodePhase, NodeUnreachable, Order, Policy, RegisterNode,
-    RemoveNode, ReplicaReport, Reply, ReportReplicas, Reported, State, TaintNode, UpdateJob,
-    decide, effects, invariants,
+    Accepted, AnnounceMember, Apply, Body, Changes, Command, CordonNode, CreateJob, CutOff,
+    DeleteJob, Effect, EvictGang, Index, LabelNode, Level, NodePhase, NodeUnreachable, Order,
+    Policy, RegisterNode, RemoveNode, ReplicaReport, Reply, ReportReplicas, Reported, State,
+    TaintNode, UpdateJob, decide, effects, invariants,
 };
 
 use crate::first_fit;
 use crate::stored_schema::Schema;
+
+/// The version of members and agents, unless a test sets another.
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Returns a version of the previous release.
+pub(crate) fn previous_version() -> String {
+    format!("{}.0", Level::PREVIOUS)
+}
 
 /// The self-fencing timeout of every agent.
 pub(crate) const CUT_OFF: Millis = Millis(60_000);
@@ -198,12 +206,23 @@ impl World {
         world
     }
 
-    /// Creates a world with the real scheduler, and one member of the given version.
-    pub(crate) fn with_scheduler(cores: &[u64], version: &str) -> Self {
+    /// Creates a world with the real scheduler, and one member of this version.
+    pub(crate) fn with_scheduler(cores: &[u64]) -> Self {
+        Self::of_version(cores, VERSION)
+    }
+
+    /// Like [`Self::with_scheduler`], with a member of the given version.
+    pub(crate) fn of_version(cores: &[u64], version: &str) -> Self {
         let mut world = Self { planner: Some(Planner::default()), ..Self::with_nodes(cores) };
-        crate::owners::announce(&mut world, version)
-            .expect("the first member may have any version");
+        world.announce(version).expect("the first member may have this or the previous version");
         world
+    }
+
+    /// Sets the version of the first member.
+    pub(crate) fn announce(&mut self, version: &str) -> Result<Accepted, Reason> {
+        let member =
+            AnnounceMember { id: MemberId(1), address: "a:1".into(), version: version.into() };
+        self.command(Body::AnnounceMember(member)).into_result()
     }
 
     pub(crate) fn schedule(&mut self, action: Action) -> Result<Accepted, Reason> {
@@ -263,12 +282,11 @@ impl World {
         &mut self,
         name: &str,
         gpus: u64,
-        version: &str,
         labels: BTreeMap<String, String>,
     ) -> NodeId {
         let capacity = Resources::new().with("cpu", 16_000).with("nvidia.com/gpu", gpus);
         let node = RegisterNode::new(NodeName::new(name).unwrap(), "10.0.0.1".into(), capacity);
-        let node = RegisterNode { labels, version: version.into(), agent: name.into(), ..node };
+        let node = RegisterNode { labels, version: VERSION.into(), agent: name.into(), ..node };
         let reply = self.command(Body::RegisterNode(node)).into_result();
         let Ok(Accepted::Registered(id)) = reply else { panic!("not registered") };
         self.agents.entry(id).or_default().connected = true;
@@ -287,7 +305,7 @@ impl World {
             address: format!("10.0.0.{}", self.agents.len() + 1),
             capacity: Resources::new().with("cpu", cores * 1000),
             labels: BTreeMap::new(),
-            version: "0".into(),
+            version: VERSION.into(),
             agent: agent.into(),
             cut_off: Some(CUT_OFF),
             peer_address: format!("{name}:1"),

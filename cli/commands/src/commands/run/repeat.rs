@@ -20,7 +20,6 @@ use muster_model::{ErrorCode, MetaField, ObjectMeta, RELATIVE_TARGET, RunNumber}
 use muster_runs::configuration::initial_checkpoints;
 use muster_shim::installed::{SearchPath, python_at};
 use muster_slurm::Allocation;
-use muster_state::{Feature, Level};
 use serde_json::Value;
 
 use self::shares::Shares;
@@ -104,7 +103,7 @@ pub(super) async fn run(
     annotate(&mut repetition.manifest, FOLDER, code);
     annotate(&mut repetition.manifest, WORKSPACE, Workspace::Private.to_string());
     announce(&record, &repetition, share, &written.link_names());
-    announce_outside(&client, &record, &written).await?;
+    announce_outside(&record, &written);
 
     let Repetition { mut manifest, attachments, .. } = repetition;
     let explicit_name = args.program.name.as_deref();
@@ -297,30 +296,16 @@ fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf], link
 }
 
 /// Says what becomes of the files that the run has written outside its project.
-async fn announce_outside(
-    client: &Client,
-    record: &RunRecord,
-    written: &Written<'_>,
-) -> Result<(), Failure> {
+fn announce_outside(record: &RunRecord, written: &Written<'_>) {
     let paths = Vec::from_iter(written.originals.protected().map(|it| it.display().to_string()));
-    if paths.is_empty() {
-        return Ok(());
+    if !paths.is_empty() {
+        print_message(printable(&format!(
+            "{} wrote {} outside its project; the repetition gets its own folders there, and \
+             overwrites yours only in volumes and with --share PATH",
+            record.name,
+            folder::first_names(&paths)
+        )));
     }
-    let wrote =
-        format!("{} wrote {} outside its project", record.name, folder::first_names(&paths));
-    let is_old = |version: &str| !Level::of_version(version).supports(Feature::SharedOutputs);
-    let versions = nodes::versions(client).await?;
-    print_message(printable(&match versions.iter().find(|(_, version)| is_old(version)) {
-        Some((node, version)) => format!(
-            "warning: {wrote}; on {node}, which has version {version}, the repetition overwrites \
-             what the program names by an absolute path"
-        ),
-        None => format!(
-            "{wrote}; the repetition gets its own folders there, and overwrites yours only in \
-             volumes and with --share PATH"
-        ),
-    }));
-    Ok(())
 }
 
 /// Creates the job. It replaces one of its name that has ended, and otherwise gets a number.

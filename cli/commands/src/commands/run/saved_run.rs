@@ -13,7 +13,6 @@ use muster_runs::configuration::{Configuration, RESUME_FROM_VARIABLE};
 use muster_runs::earlier::has_stopped;
 use muster_runs::replacement::Start;
 use muster_runs::saved::{NotFound, SavedCheckpoint, SavedRun, Skipped, Unusable};
-use muster_state::{Feature, Level};
 use serde_json::{Value, json};
 
 use super::configuration::warn_of_differences;
@@ -21,7 +20,7 @@ use super::earlier_run::{PROGRAM_KIND, still_running};
 use super::existing::fetch_existing;
 use super::{notes, rerun};
 use crate::args::Global;
-use crate::cluster::{folder, nodes};
+use crate::cluster::folder;
 use crate::exit::Failure;
 use crate::jobs::{reopen, training};
 use crate::json::decode;
@@ -105,7 +104,6 @@ pub(super) async fn continue_in_new_job(
     explicit_name: Option<&str>,
 ) -> Result<api::Ref, Failure> {
     run.latest().check_owner(&global.namespace)?;
-    check_versions(client).await?;
     let source = stopped_job(run, client, global).await?;
     let chosen = run.newest_complete(&warn)?;
 
@@ -139,21 +137,6 @@ pub(super) async fn continue_in_new_job(
         ));
     }
     Ok(job)
-}
-
-/// An older agent's module would ignore the checkpoint, and start from the beginning.
-async fn check_versions(client: &Client) -> Result<(), Failure> {
-    let mut versions = vec![("the coordinator".to_owned(), client.status().await?.version)];
-    versions.extend(nodes::versions(client).await?);
-
-    let is_old = |version: &str| !Level::of_version(version).supports(Feature::TrainingSequences);
-    let Some((name, version)) = versions.iter().find(|(_, version)| is_old(version)) else {
-        return Ok(());
-    };
-    Err(Failure::usage(format!(
-        "--resume: {name} has version {version}, and starting a new job from a checkpoint folder \
-         needs 0.4; upgrade it first"
-    )))
 }
 
 /// Returns the paths at which the ranks find the checkpoints. Those that the nodes do not share are

@@ -16,7 +16,6 @@ impl World {
     /// Returns an experiment with three trials that have succeeded and three that run.
     fn in_second_round() -> Self {
         let mut world = Self::new(&experiment());
-        world.member.upgrade();
         world.member.settle();
         while world.node.ran.len() < 3 {
             world.run(distance);
@@ -113,7 +112,6 @@ fn an_experiment_is_not_suspended_while_a_trial_runs_that_cannot_be() {
         template[field] = path.into();
     }
     let mut world = World::new(&manifest);
-    world.member.upgrade();
     world.linger();
     world.set("suspend", true.into());
     world.linger();
@@ -183,7 +181,6 @@ fn a_job_that_ends_just_before_the_stop_counts() {
 #[test]
 fn an_experiment_that_is_stopped_without_a_result_has_failed() {
     let mut world = World::new(&experiment());
-    world.member.upgrade();
     world.linger();
     world.set("terminate", true.into());
     world.linger();
@@ -201,15 +198,4 @@ fn after_the_budget_is_lowered_the_running_trials_finish_and_no_others_start() {
     world.finish(distance);
     assert_eq!(world.last_condition().0, "ExperimentMaxTrialsReached");
     assert_eq!(["trialsSucceeded", "trials"].map(|field| world.count(field)), [6, 6]);
-}
-
-#[test]
-fn an_experiment_is_not_halted_while_an_older_member_could_lead() {
-    let mut world = World::new(&experiment());
-    world.member.announce("0.3.0");
-    for spec in [json!({"suspend": true}), json!({"terminate": true})] {
-        let put = world.put_of(&experiment_key(), &spec);
-        let refusal = world.member.command(Body::PutObject(put)).into_result().unwrap_err();
-        assert_eq!(refusal, muster_state::Feature::ExperimentControls.refusal());
-    }
 }

@@ -18,7 +18,6 @@ fn search(strategy: &str, is_about_weights: bool, [lowest, last]: [&str; 2]) -> 
     spec["maxTrialCount"] = 2.into();
     spec["maxFailedTrialCount"] = 1.into();
     let mut world = World::new(&manifest);
-    world.member.upgrade();
     for _ in 0..5 {
         world.member.settle();
         world.run(|_| (None, KEEPS_RUNNING));

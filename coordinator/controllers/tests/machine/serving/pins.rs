@@ -103,18 +103,3 @@ fn replicas_of_an_older_agent_keep_running_when_their_revision_is_pinned() {
         assert_eq!(world.pins_of(old), content("old"));
     });
 }
-
-#[test]
-fn nothing_is_pinned_before_every_member_can_read_it() {
-    let mut world = World::of_version("0.3.0", false);
-    let job = world.start_loading(1)[0];
-    world.has_loaded(job, "old");
-    assert!(world.is_ready(job));
-    assert_eq!(world.pins_of(job), []);
-
-    // The agent repeats its reports to the upgraded leader.
-    world.member.upgrade();
-    world.has_loaded(job, "old");
-    assert!(world.is_ready(job));
-    assert_eq!(world.pins_in_status(), content("old"));
-}

@@ -23,15 +23,9 @@ fn results(world: &World) -> Vec<EnvSource> {
 }
 
 #[test]
-fn replicas_of_a_revision_of_0_3_keep_its_results_after_an_upgrade() {
-    let mut world = World::of_version("0.3.0", false);
-    let scalable = |model| super::with(served(model), "maxReplicas", 2);
-    world.apply(scalable("a"));
-    world.member.announce(env!("CARGO_PKG_VERSION"));
-    world.scale("iris-predictor-00001", 2);
-    assert_eq!(results(&world), vec![EnvSource::Value("0.3".into()); 2]);
-
-    world.apply(scalable("b"));
+fn the_server_of_a_revision_answers_as_its_library_does() {
+    let mut world = World::new(false);
+    world.apply(served("a"));
     let results = results(&world);
     assert!(!results.is_empty());
     assert!(results.iter().all(|it| *it == EnvSource::Value("library".into())), "{results:?}");

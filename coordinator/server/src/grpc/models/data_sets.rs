@@ -1,13 +1,12 @@
 //! The calls for the files of data sets.
 
-use muster_apiserver::{Caller, audit, status_of};
+use muster_apiserver::{Caller, audit};
 use muster_controllers::find_output;
 use muster_controllers::model_versions::check_name;
-use muster_driver::DriverError;
 use muster_kinds::models::{Catalog, DATA_SETS, ModelVersion, VersionOrigin};
 use muster_model::{AccessRole, StorageUri};
 use muster_proto::v1 as wire;
-use muster_state::{Feature, State};
+use muster_state::State;
 use tonic::{Status, Streaming};
 
 use super::{Call, ModelsApi, refused, source_status, version_status};
@@ -47,9 +46,6 @@ impl ModelsApi {
         let state = call.state().await?;
 
         // Refuse what can be refused before the files are sent.
-        if !state.meta().level.supports(Feature::DataSets) {
-            return Err(status_of(&DriverError::Rejected(Feature::DataSets.refusal())));
-        }
         call.with_version(&state, &ModelVersion::default(), &[])?;
         relay::upload(&self.context.calls, &state, upload, pieces).await
     }

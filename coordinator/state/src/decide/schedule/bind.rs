@@ -7,7 +7,6 @@ use super::{check_under_repair, current_gang, stale};
 use crate::command::Accepted;
 use crate::data::bind_data;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
 use crate::record::{Gang, Replica, Survivor, replica_id};
@@ -45,12 +44,10 @@ pub(super) fn bind(draft: &mut Draft<'_>, placement: &Placement) -> Result<Accep
     for ((rank, role, _), slot) in ranks.into_iter().zip(slots) {
         draft.set_replica(replica_id(id, rank), Some(Replica::assigned(role, *slot, fence)));
     }
-    if draft.supports(Feature::Scheduling) {
-        let admission = Some(placement.admission.clone());
-        let placed_at = Some(draft.now);
-        let gang = Gang { admission, placed_at, ..draft.expect_gang(id).clone() };
-        draft.set_gang(id, Some(gang));
-    }
+    let admission = Some(placement.admission.clone());
+    let placed_at = Some(draft.now);
+    let gang = Gang { admission, placed_at, ..draft.expect_gang(id).clone() };
+    draft.set_gang(id, Some(gang));
     lifecycle::threads::fix(draft, id);
     lifecycle::set_job_phase(draft, id, JobPhase::Starting);
     messages::placed(draft, id, slots);
@@ -82,11 +79,9 @@ pub(super) fn rebind(draft: &mut Draft<'_>, placement: &Placement) -> Result<Acc
     let contents = contents(draft, id)?;
     bind_data(draft, id, spec.ranks().map(|(_, role, _)| role), slots)?;
 
-    if draft.supports(Feature::Scheduling) {
-        let admission = Some(placement.admission.clone());
-        let gang = Gang { admission, ..draft.expect_gang(id).clone() };
-        draft.set_gang(id, Some(gang));
-    }
+    let admission = Some(placement.admission.clone());
+    let gang = Gang { admission, ..draft.expect_gang(id).clone() };
+    draft.set_gang(id, Some(gang));
     lifecycle::restart_on(draft, id, slots, contents);
     lifecycle::threads::fix(draft, id);
     Ok(Accepted::Bound(id))

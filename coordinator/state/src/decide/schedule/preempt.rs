@@ -9,7 +9,6 @@ use super::room::{Reusable, check_room};
 use super::{current_gang, stale};
 use crate::command::Accepted;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
 use crate::record::Gang;
@@ -21,7 +20,6 @@ pub(super) fn decide(
     victims: &[Victim],
     nomination: &Nomination,
 ) -> Result<Accepted, Reason> {
-    draft.require(Feature::Scheduling)?;
     let victims = check_victims(draft, job, victims)?;
     check_preemptor(draft, job, &victims, nomination)?;
     for victim in victims.values() {

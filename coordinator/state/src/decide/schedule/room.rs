@@ -9,7 +9,6 @@ use muster_model::{
 
 use super::stale;
 use crate::draft::Draft;
-use crate::level::Feature;
 use crate::lifecycle;
 use crate::record::{Replica, admitted_rules};
 use crate::shared_gpus::SharedGpus;
@@ -64,10 +63,6 @@ pub(in crate::decide) fn check_room(
     admission: &Admission,
     reusable: Reusable<'_>,
 ) -> Result<(), Reason> {
-    if !admission.role_flavors.is_empty() {
-        draft.require(Feature::SeparateAdmissions)?;
-    }
-
     let requests: Vec<_> = spec.roles.iter().map(|role| role.pod.request()).collect();
     let mut rules: Vec<_> =
         spec.roles.iter().map(|role| admitted_rules(role, Some(admission))).collect();
