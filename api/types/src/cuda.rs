@@ -52,7 +52,6 @@ impl CudaNeed {
     }
 
     /// Whether a node with this value of [`CudaVersion::MAJOR_LABEL`] is known to be too old.
-    /// Agents before 0.6 lack the label.
     pub fn exceeds(self, label: Option<&String>) -> bool {
         label.and_then(|value| value.parse::<u32>().ok()).is_some_and(|major| major < self.major())
     }

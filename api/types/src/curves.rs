@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::series::{Point, Series};
-use crate::curve::Curves;
 use crate::ids::{Generation, NodeId};
 
 /// Limit for the curves in a job's summary.
@@ -186,15 +185,18 @@ impl JobCurves {
     }
 }
 
-impl From<&Curves> for JobCurves {
-    fn from(legacy: &Curves) -> Self {
-        let mut curves = BTreeMap::new();
-        for (name, points) in legacy.iter() {
-            let points = points.map(|(step, value)| Point::new(step.0, widen(value))).collect();
-            let curve = Curve { points, ..Curve::empty(Source::Step, Axis::Step) };
-            curves.insert(name.to_owned(), curve);
-        }
-        Self { curves, ..Self::default() }
+/// The summary of a job without curves.
+impl Default for &JobCurves {
+    fn default() -> Self {
+        static EMPTY: JobCurves =
+            JobCurves { curves: BTreeMap::new(), omitted: 0, recordings: Vec::new() };
+        &EMPTY
+    }
+}
+
+impl FromIterator<(String, Curve)> for JobCurves {
+    fn from_iter<I: IntoIterator<Item = (String, Curve)>>(curves: I) -> Self {
+        Self { curves: curves.into_iter().collect(), ..Self::default() }
     }
 }
 

@@ -32,8 +32,7 @@ pub enum ExitStatus {
         /// Whether a retry without changes is pointless: for a command that does not exist, but not
         /// for a package that could not be downloaded.
         permanent: bool,
-        /// The cause as data, if it is one that other components act on. Nodes before version 0.3
-        /// send none.
+        /// The cause as data, if it is one that other components act on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cause: Option<StartFailure>,
     },

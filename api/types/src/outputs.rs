@@ -36,15 +36,6 @@ impl StepOutputs {
         }
     }
 
-    /// Reads outputs that version 0.2 has reported or stored.
-    pub fn from_metrics(metrics: &[Metric]) -> Self {
-        let values =
-            metrics.iter().map(|metric| (metric.name.clone(), metric.latest.value.clone()));
-        let mut values: BTreeMap<_, _> = values.collect();
-        let error = values.remove(ERROR_METRIC);
-        Self { values, error }
-    }
-
     /// Converts the outputs for a coordinator of version 0.2, which ignores their times.
     pub fn into_metrics(self) -> Vec<Metric> {
         let error = self.error.map(|error| (ERROR_METRIC.to_owned(), error));

@@ -120,7 +120,7 @@ impl PatternScope {
         annotations.insert(PATTERN_SCOPE.to_owned(), json);
     }
 
-    /// Returns `None` at the first start, or if the coordinator is older than 0.6.
+    /// Returns `None` at the first start.
     pub fn of(annotations: &BTreeMap<String, String>) -> Option<Self> {
         serde_json::from_str(annotations.get(PATTERN_SCOPE)?).ok()
     }

@@ -9,8 +9,7 @@ use serde_json::Value;
 use crate::curves::{is_named_loss, vocabulary};
 use crate::{JobPhase, RunNumber};
 
-/// The annotation in which a repetition names its run, such as `train@1`. A coordinator of 0.5
-/// would object to an unknown key with the usual prefix.
+/// The annotation in which a repetition names its run, such as `train@1`.
 pub const REPEATS: &str = "runs.muster.dev/repeats";
 
 /// The command that keeps the replica of an interactive program running.
@@ -23,7 +22,7 @@ pub const PLACEHOLDER_COMMAND: [&str; 2] = ["sleep", "infinity"];
 pub struct RunSummary {
     /// The name under which it was submitted.
     pub name: String,
-    /// Empty in the histories of versions before 0.5.
+    /// Empty if the history has not recorded it.
     #[serde(default)]
     pub uid: String,
     /// The kind of its job.
@@ -41,7 +40,7 @@ pub struct RunSummary {
     /// The run that it repeats.
     #[serde(default)]
     pub repeats: Option<String>,
-    /// Only in the histories of versions before 0.6 does it have its secrets.
+    /// It may have secrets if it was read from an old history.
     pub command: Vec<String>,
     pub directory: String,
     pub phase: RunPhase,

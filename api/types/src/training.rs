@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::{Ack, Checkpoint, CheckpointId, Finiteness};
 use crate::copies::{CopiesOrder, CopiesReport, Found};
-use crate::curve::Curves;
 use crate::ids::{Fence, SaveId, TrainingStep};
 use crate::pins::{Pin, PinId, PinRequest};
 use crate::sequence::{CurrentTraining, TrainingClaim};
@@ -87,9 +86,6 @@ pub struct TrainingReport {
     pub step: Option<TrainingStep>,
     /// The values that the program reported with that step, such as its loss.
     pub values: BTreeMap<String, String>,
-    /// The values of all steps of this generation. Only rank 0 reports them.
-    #[serde(skip_serializing_if = "Curves::is_empty")]
-    pub curves: Curves,
     /// The time lost to checkpoints and to restarts by a launcher.
     pub paused: Millis,
     /// The replica's verification of the checkpoint to resume from.

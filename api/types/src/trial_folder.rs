@@ -1,8 +1,7 @@
 //! The trial folder: a volume for checkpoints that starts as a copy of another job's, and lasts as
 //! long as its own job.
 //!
-//! It is stored as a host path that does not exist, which the agent replaces. An agent before 0.3
-//! therefore fails the trial, instead of training it from the beginning.
+//! It is stored as a host path that does not exist, which the agent replaces.
 
 use crate::annotations::PARENT_JOB;
 use crate::container::{HostPathKind, PodSpec, Volume, VolumeMount, VolumeSource};

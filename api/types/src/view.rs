@@ -49,7 +49,7 @@ pub struct JobView {
     pub demand: Demand,
     /// The replicas that hold resources, in rank order.
     pub placed: Vec<PlacedReplica>,
-    /// The terms under which `placed` is held. Jobs placed by version 0.2 have none.
+    /// The terms under which `placed` is held, if they are recorded.
     pub admission: Option<Admission>,
     /// Whether the gang is stopping and will then release all of `placed`.
     pub is_releasing: bool,

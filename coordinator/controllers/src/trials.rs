@@ -5,8 +5,6 @@ mod metrics;
 mod status;
 mod stopping;
 
-use std::borrow::Cow;
-
 use muster_kinds::ResourceStatus;
 use muster_kinds::experiments::{
     ConditionType, ExperimentStatus, Match, TrialPhase, TrialSpec, TrialStatus, find_match,
@@ -240,7 +238,7 @@ fn keeps_job(view: &View<'_>, spec: &TrialSpec, has_failed: bool) -> bool {
 }
 
 /// Returns the curves of a trial from the command line, any of which can be the objective.
-pub(crate) fn objective_curves<'v>(view: &View<'v>, trial: &Uid) -> Option<Cow<'v, JobCurves>> {
+pub(crate) fn objective_curves<'v>(view: &View<'v>, trial: &Uid) -> Option<&'v JobCurves> {
     let Owned::Job(id) = view.state.owned(trial).next()? else { return None };
     let origin = view.state.job(id)?.gang.roles.first()?.pod.options().origin();
     if origin == JobOrigin::CommandLine { view.state.curves(id) } else { None }

@@ -38,6 +38,32 @@ pub(crate) struct Batch<R> {
 }
 
 impl<R> Batch<R> {
+    fn new() -> Self {
+        Self {
+            changes: Changes::default(),
+            effects: Vec::new(),
+            new_time: None,
+            replies: Vec::new(),
+        }
+    }
+
+    /// Converts as many records of earlier releases as fit in one entry, and advances `state`.
+    pub(crate) fn migrate(
+        state: &mut State,
+        policy: &Policy,
+        index: Index,
+        now: Timestamp,
+    ) -> Self {
+        let mut batch = Self::new();
+        let _ = batch.add(
+            state,
+            policy,
+            index,
+            &Command { request: None, at: now, body: Body::Migrate },
+        );
+        batch
+    }
+
     /// Decides a tick, if one is due, and as many queued commands as fit in one entry. Advances
     /// `state` to what it will be once the entry at `index` is committed.
     pub(crate) fn decide(
@@ -47,12 +73,7 @@ impl<R> Batch<R> {
         index: Index,
         now: Timestamp,
     ) -> Self {
-        let mut batch = Self {
-            changes: Changes::default(),
-            effects: Vec::new(),
-            new_time: None,
-            replies: Vec::new(),
-        };
+        let mut batch = Self::new();
         let mut bytes = 0;
         if state.next_due().is_some_and(|due| due <= now) {
             let command = Command { request: None, at: now, body: Body::Tick };

@@ -101,6 +101,8 @@ pub struct Member<R, W> {
     role: RoleView,
     /// The index that a new leader must have applied before it decides anything.
     leads_from: Option<u64>,
+    /// Whether this leader has found or committed that the state has no old records.
+    is_migrated: bool,
     /// While the disk is full, due timers wait until this time.
     disk_full_until: Option<Timestamp>,
     /// When this member last handed over because its disk was full.
@@ -125,6 +127,7 @@ impl<R, W> Member<R, W> {
             in_flight: None,
             role: RoleView::default(),
             leads_from: None,
+            is_migrated: false,
             disk_full_until: None,
             handed_over_at: None,
             retiring: false,
@@ -221,8 +224,13 @@ impl<R, W> Member<R, W> {
 }
 
 impl<R, W> Member<R, W> {
-    /// Whether this member leads and has applied everything that was committed before.
+    /// Whether this member leads, and its state is complete and in the current form.
     pub fn leads(&self) -> bool {
+        self.is_caught_up() && self.is_migrated
+    }
+
+    /// Whether this member leads and has applied everything that was committed before.
+    fn is_caught_up(&self) -> bool {
         self.leads_from.is_some_and(|index| self.state.applied().0 >= index)
     }
 
@@ -335,6 +343,9 @@ impl<R, W> Member<R, W> {
                 self.commit(entry, host)?;
             }
         }
+        if self.is_caught_up() && !self.is_migrated && self.in_flight.is_none() {
+            self.is_migrated = !self.state.needs_migration();
+        }
         self.publish_role(host);
         Ok(())
     }
@@ -385,6 +396,7 @@ impl<R, W> Member<R, W> {
             return;
         }
         self.leads_from = None;
+        self.is_migrated = false;
         let error = self.not_leader();
         for read in self.reads.take_all() {
             host.answer_read(read, Err(error.clone()));
@@ -460,14 +472,14 @@ impl<R, W> Member<R, W> {
         now: Timestamp,
         host: &mut H,
     ) -> Result<bool, Fatal<H::Error>> {
-        if !self.leads() || self.retiring {
+        if !self.is_caught_up() || self.retiring {
             let error = self.not_leader();
             self.reject_queued(&error, host);
             return Ok(false);
         }
 
-        let tick_is_due = self.state.next_due().is_some_and(|due| due <= now);
-        if self.queue.is_empty() && !tick_is_due || !self.is_fully_applied() {
+        let has_own_work = !self.is_migrated || self.state.next_due().is_some_and(|due| due <= now);
+        if self.queue.is_empty() && !has_own_work || !self.is_fully_applied() {
             return Ok(false);
         }
 
@@ -477,15 +489,21 @@ impl<R, W> Member<R, W> {
             self.reject_for_full_disk(full, host);
             // Another member may have disk space. Return false, or a due timer would loop here
             // forever; messages of the transfer still trigger another round.
-            if self.hand_over_if_due(now) || self.queue.is_empty() && !tick_is_due {
+            if self.hand_over_if_due(now) || self.queue.is_empty() && !has_own_work {
                 return Ok(false);
             }
         }
 
         let index = Index(self.node.last().0 + 1);
         let before = self.state.clone();
-        let batch = Batch::decide(&mut self.queue, &mut self.state, &self.policy, index, now);
+        let batch = if self.is_migrated {
+            Batch::decide(&mut self.queue, &mut self.state, &self.policy, index, now)
+        } else {
+            Batch::migrate(&mut self.state, &self.policy, index, now)
+        };
         if batch.changes.is_empty() {
+            // Otherwise a conversion that is refused would be repeated for ever.
+            self.is_migrated = true;
             host.observe(HostEvent::Refused(batch.len()));
             batch.answer(host);
             return Ok(true);

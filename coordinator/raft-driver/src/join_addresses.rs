@@ -38,7 +38,7 @@ fn store(dir: &Path, known: &AddressBook) -> io::Result<AddressBook> {
 fn load(dir: &Path) -> io::Result<AddressBook> {
     let text = match fs::read_to_string(dir.join(FILE)) {
         Ok(text) => text,
-        // The member created its cluster, or joined it before version 0.4.
+        // The member created its cluster, or has not recorded how it joined.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(AddressBook::new()),
         Err(error) => return Err(error),
     };

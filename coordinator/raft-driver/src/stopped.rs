@@ -20,7 +20,7 @@ pub struct StoppedMember {
     pub id: u64,
     /// The last entry of its log.
     pub last: Position,
-    /// The state after that entry.
+    /// The state after that entry, with old records converted.
     pub state: State,
     log: LogStore,
     hard_state: HardState,
@@ -63,6 +63,8 @@ impl StoppedMember {
                 if has_changes { Changes::decode(&entry.data)? } else { Changes::default() };
             state.apply(Index(entry.index.0), &changes);
         }
+
+        state.migrate();
 
         let last = from_position(log.last());
         let cluster = uuid.to_string();

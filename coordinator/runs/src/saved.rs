@@ -169,7 +169,7 @@ impl SavedRun {
         self.latest().job().is_some_and(|(_, start)| uid.starts_with(start))
     }
 
-    /// What it ran. A folder of a version before 0.4 does not say.
+    /// What it ran. A folder without a description does not say.
     pub fn configuration(&self, wanted: &Configuration) -> Configuration {
         let run = self.latest().description.as_ref().and_then(|known| known.run.as_ref());
         run.map(|run| Configuration::of_description(run, wanted)).unwrap_or_default()

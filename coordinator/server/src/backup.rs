@@ -124,6 +124,7 @@ pub async fn restore(
 ) -> Result<Restored, Error> {
     let Backup { path, storage, header, mut state, highest_epoch } =
         source::read(place, options.key).await?;
+    state.migrate();
     let data_error = |source| Error::File { path: data.to_owned(), source };
 
     let dir = data.join("coordinator");

@@ -153,6 +153,8 @@ pub enum Body {
     Encryption(EncryptionCommand),
     /// Fires the timers that are due.
     Tick,
+    /// Converts some records of earlier releases. See [`crate::State::needs_migration`].
+    Migrate,
 }
 
 /// The operation for one manifest.

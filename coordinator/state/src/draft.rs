@@ -99,6 +99,8 @@ pub(crate) struct Draft<'a> {
     meta: Meta,
     /// Whether the time must be stored even if nothing else changes.
     is_time_set: bool,
+    /// Whether the usage ledger takes every holding as new.
+    counts_holdings_anew: bool,
     nodes: Overlay<'a, NodeId, Node>,
     jobs: Overlay<'a, JobId, Job>,
     archive: Overlay<'a, JobId, ArchivedJob>,
@@ -137,12 +139,17 @@ impl<'a> Draft<'a> {
         let tables = base.tables();
         let mut meta = base.meta();
         meta.now = meta.now.max(at);
+        if tables.meta.is_empty() {
+            // A new cluster has no records of earlier releases.
+            meta.level = Level::PREVIOUS;
+        }
         Self {
             base,
             policy,
             now: meta.now,
             meta,
             is_time_set: false,
+            counts_holdings_anew: false,
             nodes: Overlay::new(&tables.nodes),
             jobs: Overlay::new(&tables.jobs),
             archive: Overlay::new(&tables.archive),
@@ -222,6 +229,7 @@ impl<'a> Draft<'a> {
         puts.append(&mut archived);
         let old = self.base.meta();
         if (!puts.is_empty() || self.is_time_set) && self.meta != old
+            || self.meta.level != old.level && !self.base.tables().meta.is_empty()
             || self.meta.restored != old.restored
             || self.meta.namespace_accounts != old.namespace_accounts
         {
@@ -423,8 +431,11 @@ impl<'a> Draft<'a> {
     /// Raises the feature level to the highest one that all members support.
     pub(crate) fn raise_level(&mut self) {
         let levels = self.members.values().map(|member| Level::of_version(&member.version));
-        self.meta.level = self.meta.level.max(levels.min().unwrap_or_default());
-        self.adopt_tokens();
+        self.raise_level_to(levels.min().unwrap_or_default());
+    }
+
+    pub(crate) fn raise_level_to(&mut self, level: Level) {
+        self.meta.level = self.meta.level.max(level);
     }
 
     /// Refuses a member whose version cannot read the stored data.
@@ -452,7 +463,7 @@ impl<'a> Draft<'a> {
         self.metrics.set(key, Some(metrics));
     }
 
-    fn remove_metrics(&mut self, owner: Uid) {
+    pub(crate) fn remove_metrics(&mut self, owner: Uid) {
         self.metrics.set(metrics::earlier_key(&owner), None);
         self.metrics.set(owner, None);
     }

@@ -43,6 +43,7 @@ mod lifecycle;
 mod manifest;
 mod messages;
 mod metrics;
+mod migration;
 mod model_pins;
 mod mounted_outputs;
 mod notifications;

@@ -26,7 +26,7 @@ pub struct OutputHolders {
     /// Those of the latest generation first, in the order of their ranks. Some may have been
     /// removed from the cluster.
     pub nodes: Vec<OutputHolder>,
-    /// False if the job may also have run on nodes that version 0.4 or older has not recorded.
+    /// False if the job may also have run on nodes that were not recorded.
     pub is_complete: bool,
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn record(draft: &mut Draft<'_>, job: JobId, ids: &[ReplicaId], has_s
     let is_first_start =
         draft.expect_gang(job).generation <= Generation(1) && !has_earlier_indexes(draft, job);
     if known.is_empty() && !is_first_start {
-        // An older version has started it, and a partial record would pass for a complete one.
+        // Its earlier nodes are unknown, and a partial record would pass for a complete one.
         return;
     }
 

@@ -36,7 +36,7 @@ pub struct Person {
     /// The groups that the provider named at the latest sign-in.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub provider_groups: BTreeSet<String>,
-    /// The time of that sign-in. Versions before 0.5 did not record it.
+    /// The time of that sign-in, if it was recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed_in: Option<Timestamp>,
     pub link: ProviderLink,

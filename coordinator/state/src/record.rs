@@ -80,8 +80,8 @@ pub struct Job {
     /// Whether the job has a finalizer, which keeps the record after deletion until it is removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
-    /// The authenticated user who submitted the job, or who last changed what it runs. Jobs that
-    /// were stored before every member had version 0.3 have none.
+    /// The authenticated user who submitted the job, or who last changed what it runs. `None` if that is
+    /// not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<UserName>,
     /// Whether the owner had a Unix account when they became the owner. Otherwise the job keeps the
@@ -136,8 +136,7 @@ pub struct JobStatus {
     /// Every node on which a job with files on its nodes has been placed, sorted by id.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub output_holders: Vec<crate::OutputHolder>,
-    /// The job's running time. A job of version 0.2 has none, and its time limit counts from
-    /// `started`.
+    /// The job's running time. `None` until the job becomes active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_time: Option<RunTime>,
     /// The state of each of the job's dependencies, in their order.
@@ -189,8 +188,8 @@ pub struct Gang {
     /// The number of replicas that are [`Survivor::Paused`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: u32,
-    /// The terms of the latest placement. A gang that was placed before the upgrade to 0.3 has
-    /// none.
+    /// The terms of the latest placement. Without them, the gang counts toward the queue that it
+    /// would get now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admission: Option<Admission>,
     /// When the gang last left the queue.
@@ -206,7 +205,7 @@ pub struct Gang {
     pub health: GangHealth,
     #[serde(default, skip_serializing_if = "is_default")]
     pub downloads: crate::Downloads,
-    /// `None` for a job from before 0.5, which goes on dividing all cores of its nodes.
+    /// The threads that were fixed when the gang's roles were first placed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub threads: Option<crate::lifecycle::threads::GangThreads>,
 }
@@ -418,8 +417,7 @@ pub struct Token {
     pub created: Timestamp,
     /// When the token expires; `None` if it never does.
     pub expires: Option<Timestamp>,
-    /// Absent from join tokens, from those of service accounts, and while a member is older than
-    /// version 0.4.
+    /// Absent from join tokens, and from those of service accounts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder: Option<Holder>,
 }

@@ -135,7 +135,7 @@ pub(crate) fn deadline(job: &Job, status: &JobStatus, gang: &Gang) -> Option<Tim
     if status.phase.is_final() || status.phase == JobPhase::Suspended {
         return None;
     }
-    let since = status.run_time.map_or(status.started, |run_time| run_time.since)?;
+    let since = status.run_time?.since?;
     Some(since.plus(ending_limit(job, status, gang)?.remaining()))
 }
 

@@ -310,9 +310,7 @@ impl State {
 
     /// The outputs of a step of a pipeline. They are empty until its replica has ended.
     pub fn step_outputs(&self, job: &Job) -> StepOutputs {
-        let stored_as_metrics =
-            || self.tables.metrics.get(&job.uid).map(|metrics| StepOutputs::from_metrics(metrics));
-        self.tables.outputs.get(&job.id).cloned().or_else(stored_as_metrics).unwrap_or_default()
+        self.tables.outputs.get(&job.id).cloned().unwrap_or_default()
     }
 
     /// Returns the quota usage of a namespace, or `None` if it has no jobs.

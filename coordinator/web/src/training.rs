@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use muster_apiserver::Reader;
 use muster_driver::Clock;
 use muster_model::curves::Axis;
-use muster_model::{JobId, JobKey, Metric, Uid};
+use muster_model::{JobKey, Metric, Uid};
 use muster_state::{Goodput, Job, State};
 use serde_json::{Map, Value, json};
 
@@ -136,16 +136,11 @@ pub(super) fn metric_curves(metrics: &[Metric]) -> Map<String, Value> {
 pub(super) fn comparable(view: View<'_>, job: &Job) -> Vec<Value> {
     let state = view.state;
     let Some(ours) = state.curves(job.id) else { return Vec::new() };
-    let is_similar = |id: &JobId| {
-        let theirs = state.curves(*id).unwrap_or_default();
-        *id != job.id && theirs.iter().any(|(name, _)| ours.get(name).is_some())
-    };
-
-    // The curves of jobs from before version 0.4 are in their timelines.
-    let recorded = state.tables().curves.iter().rev().map(|(id, _)| *id).take(MAX_CANDIDATES);
-    let earlier = state.tables().timelines.iter().rev().map(|(id, _)| *id).take(MAX_CANDIDATES);
-    let candidates: BTreeSet<JobId> = recorded.chain(earlier).collect();
-    let jobs = candidates.into_iter().rev().filter(is_similar).filter_map(|id| state.job(id));
+    let candidates = state.tables().curves.iter().rev().take(MAX_CANDIDATES);
+    let similar = candidates.filter(|(id, theirs)| {
+        **id != job.id && theirs.iter().any(|(name, _)| ours.get(name).is_some())
+    });
+    let jobs = similar.filter_map(|(id, _)| state.job(*id));
     let jobs = jobs.filter(|other| Reader::Caller(view.caller).may_list(other)).take(PAGE_ROWS);
     jobs.map(|other| json!({"name": other.key.name, "uid": other.uid})).collect()
 }

@@ -194,7 +194,7 @@ impl<'a> Reconciler<'a> {
     fn end(&mut self, end: End) -> Next {
         self.events.push(ending::announce(self.seen, &end));
         self.ledger.restart_message = None;
-        // Pods of version 0.3 or of upstream's operator were made to run to their end.
+        // Adopted pods, such as those of upstream's operator, were made to run to their end.
         if self.ledger.run.watches_all_containers {
             self.ledger.run.main_containers = self.plan.main_containers().collect();
         }

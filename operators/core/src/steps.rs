@@ -44,8 +44,8 @@ pub fn reconcile(seen: &Observation<'_>) -> Outcome {
     }
 }
 
-/// Continues a job that release 0.3 or upstream's operator has started. It changes to steps as soon
-/// as it has no pods, and keeps its restart counts.
+/// Continues a job that was started as one gang, as by upstream's operator. It changes to steps as
+/// soon as it has no pods, and keeps its restart counts.
 fn continue_as_one_gang(seen: &Observation<'_>, steps: &StepPlans) -> Outcome {
     let mut outcome = reconcile_gang(seen);
     let Some(stored) = &seen.job.ledger else { return outcome };

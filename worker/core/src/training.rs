@@ -21,9 +21,8 @@ use std::collections::BTreeMap;
 
 use muster_model::pins::PinRequest;
 use muster_model::{
-    Ack, Arrival, CheckpointId, Curves, Fault, Finiteness, Generation, Millis, Offer, ProcessRank,
-    Rank, STEP_REPORT_INTERVAL, Shards, Stack, Survival, TrainingOrder, TrainingReport,
-    TrainingStep,
+    Ack, Arrival, CheckpointId, Fault, Finiteness, Generation, Millis, Offer, ProcessRank, Rank,
+    STEP_REPORT_INTERVAL, Shards, Stack, Survival, TrainingOrder, TrainingReport, TrainingStep,
 };
 
 use background::Background;
@@ -65,7 +64,6 @@ pub struct Trainers {
     /// The training time up to the last commit, which a restarted process resumes with.
     saved: Millis,
     values: BTreeMap<String, String>,
-    curves: Curves,
     is_stopping: bool,
     /// The copier's latest report, while it is connected.
     copier: Option<CopierReport>,
@@ -262,11 +260,6 @@ impl Trainers {
                     self.values = values
                         .map(|(name, value)| (sanitize_text(name), sanitize_text(value)))
                         .collect();
-                    if self.replica == Rank(0) {
-                        for (name, value) in &self.values {
-                            self.curves.push(name, step, value);
-                        }
-                    }
                 }
                 None
             }
@@ -445,7 +438,6 @@ impl Trainers {
             let without_pauses = add(self.first_step.unwrap_or(now), first.trained);
             self.report.paused = Millis(first.since.0.saturating_sub(without_pauses.0));
             self.report.values.clone_from(&self.values);
-            self.report.curves.clone_from(&self.curves);
             self.updated_at = now;
             self.has_unreported_step = false;
         }

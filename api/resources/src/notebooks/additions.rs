@@ -6,7 +6,7 @@ use muster_model::{MetaField, ObjectMeta};
 use serde_json::{Value, json};
 
 use super::NotebookPod;
-use super::pod::{add_packages, base_packages, is_full_image, set_default_variable, text};
+use super::pod::{add_packages, is_full_image, set_default_variable, text};
 use crate::parse::cursor::items;
 
 /// The variable with the image whose environment a notebook runs in. It is missing if the image and
@@ -52,7 +52,6 @@ impl NotebookPod {
 fn extend_environment(template: &mut Value) {
     let image = text(&template["spec"]["containers"][0]["image"]).to_owned();
     let annotations = template.meta_mut(MetaField::Annotations);
-    add_packages(annotations, &base_packages(&image));
     add_packages(annotations, &SERVER_EXTRAS);
     if is_full_image(&image) {
         add_packages(annotations, &FULL_IMAGE_EXTRAS);

@@ -161,19 +161,12 @@ fn use_built_in_server(template: &mut Value) -> bool {
         annotations[RUNTIME] = "process".into();
     }
 
-    // Version 0.3 took `jupyterlab_git` for `jupyterlab`. Such a notebook must keep its template,
-    // so only its new replicas get the missing package.
-    let own = text(&annotations[PACKAGES]);
-    let words: Vec<&str> =
-        own.split(|letter: char| !letter.is_alphanumeric() && letter != '-').collect();
-    let mut packages = base_packages(&image);
-    packages.retain(|package| words.iter().all(|word| Some(*word) != package.split('>').next()));
-    add_packages(annotations, &packages);
+    add_packages(annotations, &base_packages(&image));
     true
 }
 
 /// Returns the packages of Muster's own server, and the clients that belong to the image.
-pub(super) fn base_packages(image: &str) -> Vec<&'static str> {
+fn base_packages(image: &str) -> Vec<&'static str> {
     let mut packages = vec![SERVER_PACKAGE];
     if is_full_image(image) {
         packages.extend(CLIENT_PACKAGES);

@@ -94,13 +94,16 @@ fn a_new_replica_gets_extensions_mlflow_and_the_link_to_the_page() {
 }
 
 #[test]
-fn packages_with_underscores_keep_the_template_of_version_0_3() {
+fn an_extension_of_jupyterlab_does_not_take_its_place() {
     let mut manifest = with_image(DEFAULT_IMAGE);
     manifest["metadata"]["annotations"] = json!({"muster.dev/packages": "jupyterlab_vim"});
 
     let annotations = &NotebookPod::of(&manifest).template["metadata"]["annotations"];
 
-    assert_eq!(annotations["muster.dev/packages"], "kfp, kubeflow, jupyterlab_vim");
+    assert_eq!(
+        annotations["muster.dev/packages"],
+        "jupyterlab>=4.2, kfp, kubeflow, jupyterlab_vim"
+    );
 }
 
 #[test]

@@ -55,7 +55,7 @@ pub enum Caller {
         grants: Arc<[Grant]>,
         /// Additional RBAC rules, which apply over HTTP only.
         rules: Arc<[GrantedRule]>,
-        /// `None` for a service account, and while a member is older than version 0.4.
+        /// `None` for a service account.
         person: Option<Arc<SignedIn>>,
         /// Set for the programs in a notebook, which are no person themselves.
         notebook: Option<Arc<NotebookCaller>>,

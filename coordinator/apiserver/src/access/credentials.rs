@@ -70,7 +70,7 @@ pub async fn issue_credential(
     Ok(IssuedCredential { id, token, name: person.name.to_string(), expires: stored.expires })
 }
 
-/// Derives the token for a request. As in version 0.3, an admin's first token for a user has the id
+/// Derives the token for a request. An admin's first token for a user has the id
 /// `user-NAME`, and a request without a description is refused while that exists. A namesake never
 /// gets that id, which earlier certificates may name.
 fn new_token(state: &State, request: &CredentialRequest) -> UserToken {

@@ -37,7 +37,7 @@ pub struct NotebookCaller {
     /// The result of [`notebook_user`].
     pub(super) forwarded_name: String,
     /// Who owns what the notebook submits: its owner, or the owner's stand-in. With `None`, the
-    /// notebook itself does, as while a member is older than 0.4.
+    /// notebook itself does.
     pub(crate) acts_for: Option<UserName>,
     /// Whether only its owner and the cluster's admins can run programs in it.
     pub(super) is_personal: bool,
@@ -77,7 +77,7 @@ struct NotebookName {
     kind: CallerKind,
     namespace: Namespace,
     name: String,
-    /// The job of the calling replica. Members before 0.4 and role bindings leave it out.
+    /// The job of the calling replica. Role bindings leave it out.
     job: Option<JobId>,
 }
 
@@ -208,7 +208,7 @@ impl Guard {
 /// Who answers for a notebook.
 enum Responsible {
     User(UserName),
-    /// Owners are not recorded while a member is older than 0.3.
+    /// The job or the notebook has no recorded owner.
     Unrecorded,
 }
 

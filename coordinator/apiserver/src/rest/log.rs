@@ -232,8 +232,8 @@ impl LogOptions {
         })
     }
 
-    /// Returns whether a line belongs to the requested container. Agents of version 0.1 send the
-    /// lines of all containers. The main container's `source` is a rank number or empty.
+    /// Returns whether a line belongs to the requested container. The main container's `source` is
+    /// a rank number or empty.
     fn matches_container(&self, line: &LogLine) -> bool {
         let is_main = line.source.bytes().all(|byte| byte.is_ascii_digit());
         match &*self.container {

@@ -342,8 +342,7 @@ fn parse_continue_token(text: &str, resource: Resource) -> Option<ContinueToken>
     Some(ContinueToken {
         version: parts.next()?.parse().ok()?,
         last: (resource, parts.next()?.into(), parts.next()?.into()),
-        // Tokens issued by version 0.1 have no count.
-        listed: parts.next().unwrap_or("0").parse().ok()?,
+        listed: parts.next()?.parse().ok()?,
     })
 }
 

@@ -120,8 +120,8 @@ pub(super) fn notebook_warning(owner: &UserName) -> Option<String> {
     }
     is_notebook_user(&owner.0).then(|| {
         format!(
-            "this belongs to {owner} and not to the notebook's owner, because a member of the \
-             coordinator is older than 0.4 or the notebook is older than 0.3"
+            "this belongs to {owner} and not to the notebook's owner, because the notebook has \
+             no recorded owner; create the notebook again"
         )
     })
 }

@@ -158,7 +158,7 @@ pub(super) fn cached_result(
     let key = result_key(view.key, &step.fingerprint);
     let (ResultSpec { step, folder }, job) = result(view.state, &key)?;
 
-    // Up to version 0.3, a distributed step succeeded with its rank 0, whatever the others did.
+    // A stored step may have succeeded with its rank 0 alone, and then lacks outputs.
     if view.state.gang(job)?.tally.iter().any(|role| role.succeeded < role.total()) {
         return None;
     }

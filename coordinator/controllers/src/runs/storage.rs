@@ -181,7 +181,7 @@ pub(super) fn explain(state: &State, job: JobId, failure: &Failure) -> Option<St
         return None;
     }
 
-    // A step that version 0.3 created has no list of inputs.
+    // A stored step may have no list of inputs.
     let inputs = state.job(job)?.gang.roles.first()?.pod.options().step_inputs().ok()?;
     let input = inputs.iter().find(|(input, _)| Path::new(input).starts_with(path));
     let input = match input {

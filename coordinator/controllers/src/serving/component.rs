@@ -203,7 +203,7 @@ impl<'v> Deployment<'v> {
         let predictor = component_route(&self.view.key.name, Component::Predictor);
         let set = |name: &String, replicas: u32| {
             let revision = self.revision(Some(name))?;
-            let mut variables = revision.server_variables();
+            let mut variables = revision.template.replica.server_variables();
             variables.extend(revision.model_version().map(|it| (VERSION_VARIABLE, it.to_owned())));
             let upstream = |port| Upstream { port, route: predictor.clone() };
             Some(WantedSet {

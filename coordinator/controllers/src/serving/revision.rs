@@ -1,13 +1,11 @@
 //! One version of a component, and what its replicas have shown about it.
 
-use muster_kinds::serving::{
-    GRPC_ENDPOINT, HTTP_ENDPOINT, Location, RESULTS_VARIABLE, REVISION_LABEL, Template,
-};
+use muster_kinds::serving::{GRPC_ENDPOINT, HTTP_ENDPOINT, Location, REVISION_LABEL, Template};
 use muster_model::routes::Scaling;
 use muster_model::service::Endpoint;
 use muster_model::{
-    MODEL_SERVER_IMAGE, ModelLocation, ModelMount, ModelPin, Namespace, ObjectKey, ObjectMeta,
-    StorageUri, UserName, without_query,
+    ModelLocation, ModelMount, ModelPin, Namespace, ObjectKey, ObjectMeta, StorageUri, UserName,
+    without_query,
 };
 use muster_state::{ServiceHealth, State};
 use serde::{Deserialize, Serialize};
@@ -35,9 +33,9 @@ pub(super) struct Revision {
     /// Their content, from when the first replica was ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) pins: Vec<ModelPin>,
-    /// False if version 0.3 has created it. Its new replicas must then answer as its old ones do.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) has_current_results: bool,
+    /// Always true once the state is migrated. A leader of the previous release needs it.
+    #[serde(default)]
+    has_current_results: bool,
     /// The version of their Secrets. Replicas that fail are replaced when it changes, without
     /// waiting for their backoff.
     #[serde(default)]
@@ -89,7 +87,7 @@ impl Revision {
             owner: None,
             mounts: None,
             pins: Vec::new(),
-            has_current_results: false,
+            has_current_results: true,
             secrets_version: 0,
             initial,
             progress: Progress::Starting,
@@ -193,17 +191,6 @@ impl Revision {
             pod.set_annotation(SECRETS_ANNOTATION, self.secrets_version.to_string());
         }
         pod
-    }
-
-    /// Returns the defaults for the variables of the built-in server. The value `0.3` also makes
-    /// the node choose the model and its packages as version 0.3 does.
-    pub(super) fn server_variables(&self) -> Vec<(&'static str, String)> {
-        let replica = &self.template.replica;
-        let image = replica.pod["spec"]["containers"][0]["image"].as_str().unwrap_or_default();
-        if !self.has_current_results && image.starts_with(MODEL_SERVER_IMAGE) {
-            return vec![(RESULTS_VARIABLE, "0.3".to_owned())];
-        }
-        replica.server_variables()
     }
 
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {

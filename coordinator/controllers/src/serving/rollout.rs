@@ -175,11 +175,7 @@ impl Rollout {
         let name = format!("{}-{:05}", shortened(&goal.prefix), self.count);
         self.revisions.insert(
             name.clone(),
-            Revision {
-                owner: goal.author.clone(),
-                has_current_results: true,
-                ..Revision::new(template.clone(), initial)
-            },
+            Revision { owner: goal.author.clone(), ..Revision::new(template.clone(), initial) },
         );
         name
     }

@@ -138,7 +138,7 @@ fn set_generations(
     let has_served = holds(ConditionType::Ready)
         || status.components.values().any(|it| it.latest_rolledout_revision.is_some());
     if has_served && !holds(ConditionType::LatestDeploymentReady) {
-        // Version 0.6 has held back only the generation of `Ready` after a failure.
+        // A stored status may hold back only the generation of `Ready`.
         let of_ready = previous.conditions.get(ConditionType::Ready);
         let of_ready = of_ready.and_then(|ready| ready.observed_generation).unwrap_or(current);
         status.observed_generation = previous.observed_generation.min(of_ready);

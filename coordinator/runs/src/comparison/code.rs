@@ -103,7 +103,7 @@ pub(super) fn changes(
 }
 
 /// Returns the directory of a run's code that is compared. That is its own directory if the `other`
-/// run has recorded only that one, as before 0.6 or in a private workspace, and otherwise its root.
+/// run has recorded only that one, as in a private workspace, and otherwise its root.
 fn common_top<'f>(run: &'f Facts, other: &Facts) -> &'f Path {
     let has_only_directory =
         other.left_out.directory.is_empty() && other.directory == run.directory;

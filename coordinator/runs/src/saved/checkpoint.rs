@@ -1,8 +1,7 @@
 //! Reads checkpoint folders without their jobs. See docs/reference/training/protocol.md for their
 //! layout.
 //!
-//! A folder has its final name only once it is committed. Since version 0.4 it also has a
-//! description.
+//! A folder has its final name only once it is committed. It may also have a description.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -39,7 +38,7 @@ pub struct Description {
     pub namespace: String,
     pub uid: String,
     pub shards: u32,
-    /// The value of `OMP_NUM_THREADS`. Missing before 0.5.
+    /// The value of `OMP_NUM_THREADS`, if it was recorded.
     pub threads: Option<String>,
     written: f64,
     pub training: DescribedTraining,

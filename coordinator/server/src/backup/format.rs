@@ -64,7 +64,7 @@ pub(super) struct Header {
     pub(super) term: u64,
     pub(super) taken_ms: u64,
     version: String,
-    /// The digest of the other fields. Absent before version 0.4.
+    /// The digest of the other fields. Old backups lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     checksum: Option<String>,
 }

@@ -179,7 +179,7 @@ async fn request(context: &DataContext, this: &Move) -> Result<wire::DataTransfe
         data: Some(wire_name(&this.key)),
         source_node: name_of(context, this.from),
         source_address,
-        // Logs are always joined, except by agents of 0.5, which must not put them elsewhere.
+        // Logs are always joined.
         may_nest: this.key.kind != DataKind::Logs && state.may_nest(&this.key, this.to),
         group: account.map(|account| account.id),
         submit_dir: job.and_then(|job| job.submit_dir.clone()),

@@ -31,6 +31,9 @@ pub(crate) use membership::{probe, stop_when_excluded};
 pub(crate) use sender::{Context as PeerContext, run};
 pub(crate) use service::PeerService;
 
+/// The header with which a member names its version when it opens a stream of Raft messages.
+const VERSION_HEADER: &str = "muster-member-version";
+
 /// Returns the epoch, unless the state has no members yet: this member has not received it, or is
 /// the first one and has not announced itself.
 fn known_epoch(state: &State) -> Option<u64> {

@@ -173,7 +173,10 @@ impl Sender {
         }
 
         let mut stream_client = client.clone();
-        let mut call = std::pin::pin!(stream_client.deliver(ReceiverStream::new(stream)));
+        let mut request = tonic::Request::new(ReceiverStream::new(stream));
+        let version = tonic::metadata::MetadataValue::from_static(env!("CARGO_PKG_VERSION"));
+        request.metadata_mut().insert(super::VERSION_HEADER, version);
+        let mut call = std::pin::pin!(stream_client.deliver(request));
         let mut batch = Vec::with_capacity(MAX_BATCH_MESSAGES);
         loop {
             let received = tokio::select! {

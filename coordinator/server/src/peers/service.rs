@@ -1,6 +1,6 @@
 //! The `Peers` gRPC service.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use muster_apiserver::forward::serve_forwarded;
 use muster_apiserver::{audit, serve_forwarded_exec, status_of};
@@ -8,14 +8,14 @@ use muster_driver::{Driver, DriverError};
 use muster_model::MemberId;
 use muster_proto::v1 as wire;
 use muster_sessions::ExecOutputs;
-use muster_state::{Accepted, AddMember, AnnounceMember, Body, State};
+use muster_state::{Accepted, AddMember, AnnounceMember, Body, Level, State};
 use tokio::sync::Mutex;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
 use super::disk_status::DiskStatus;
-use super::{PeerContext, known_epoch, probe, snapshot};
+use super::{PeerContext, VERSION_HEADER, known_epoch, probe, snapshot};
 use crate::encryption::KeyKeeper;
 use crate::grpc::request_id;
 use crate::routes::HttpApis;
@@ -31,6 +31,8 @@ pub(crate) struct PeerService {
     /// Allows one snapshot at a time: a leader that has timed out may still be sending the
     /// same one.
     receiving: Arc<Mutex<()>>,
+    /// Logs that a member is too old. Such a member reconnects all the time.
+    outdated_warning: Arc<Once>,
 }
 
 impl PeerService {
@@ -40,7 +42,14 @@ impl PeerService {
         rest: HttpApis,
         keys: Arc<KeyKeeper>,
     ) -> Self {
-        Self { context, driver, rest, keys, receiving: Arc::default() }
+        Self {
+            context,
+            driver,
+            rest,
+            keys,
+            receiving: Arc::default(),
+            outdated_warning: Arc::default(),
+        }
     }
 
     pub(crate) fn keys(&self) -> Arc<KeyKeeper> {
@@ -64,6 +73,19 @@ impl PeerService {
         // Both addresses may lead to the same process.
         let reply = probe(&self.context.dialer, &recorded, &self.context.cluster).await?;
         (reply.member == member && reply.address != announced).then_some(recorded)
+    }
+
+    /// Refuses a member that is older than the previous release. If it has not named its version,
+    /// the one that it last announced counts.
+    fn check_version(&self, member: u64, named: Option<String>) -> Result<(), Status> {
+        let announced = |state: &State| Some(state.member(MemberId(member))?.version.clone());
+        let Some(version) = named.or_else(|| self.driver.read_applied(announced)) else {
+            return Ok(());
+        };
+        Level::PREVIOUS.admit_member(&version).map_err(|reason| {
+            self.outdated_warning.call_once(|| warn!(member, version, "{reason}"));
+            status_of(&DriverError::Rejected(reason))
+        })
     }
 
     fn check_cluster(&self, cluster: &str) -> Result<(), Status> {
@@ -102,6 +124,8 @@ impl wire::peers_server::Peers for PeerService {
         &self,
         request: Request<Streaming<wire::PeerMessages>>,
     ) -> Result<Response<wire::DeliverReply>, Status> {
+        let version = request.metadata().get(VERSION_HEADER).and_then(|it| it.to_str().ok());
+        let version = version.map(str::to_owned);
         let mut inbound = request.into_inner();
         let Some(hello) = inbound.message().await? else {
             return Ok(Response::new(wire::DeliverReply::default()));
@@ -121,6 +145,8 @@ impl wire::peers_server::Peers for PeerService {
                 "the member at this address is from before a restore or a recovery; stop it",
             ));
         }
+
+        self.check_version(hello.from, version)?;
 
         let _stream_guard = self.context.inbound.open(hello.from);
         self.context.disk_status.record(hello.from, hello.disk_full);

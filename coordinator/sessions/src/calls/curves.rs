@@ -71,7 +71,7 @@ pub enum CurvePiece {
 impl CurveSource {
     /// The source has no curves if the job has reported none.
     pub fn of(state: &State, job: &Job) -> Self {
-        let summary = state.curves(job.id).unwrap_or_default().into_owned();
+        let summary = state.curves(job.id).cloned().unwrap_or_default();
         let locate = |recording: &Recording| {
             let node = state.node_with_logs(job, recording.node);
             let name = state.node(node).map(|node| node.name.to_string());

@@ -165,7 +165,7 @@ impl<'s> FolderSurvey<'s> {
         self.folder_on(node, folder).is_some_and(|found| found.has_copy)
     }
 
-    /// Returns the uid that owns what a node has of a folder. Agents before 0.6 do not say.
+    /// Returns the uid that owns what a node has of a folder.
     pub fn owner(&self, node: NodeId, folder: StepFolder<'_>) -> Option<u32> {
         self.folder_on(node, folder)?.owner
     }

@@ -149,6 +149,7 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         }
         Body::Data(command) => data::decide(draft, command),
         Body::Encryption(command) => encryption::decide(draft, command),
+        Body::Migrate => Ok(crate::migration::decide(draft)),
         Body::Tick => Ok(tick::decide(draft)),
     }
 }

@@ -45,7 +45,6 @@ pub(super) fn create(draft: &mut Draft<'_>, create: &CreateToken) -> Result<Acce
         holder: None,
     };
     draft.set_token(create.id.clone(), Some(token));
-    credentials::adopt(draft, &create.id);
     Ok(Accepted::Done)
 }
 

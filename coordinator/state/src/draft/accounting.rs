@@ -50,6 +50,13 @@ struct Ledger<'d, 'a> {
     recent: Overlay<'a, UserName, RecentUsage>,
 }
 
+impl Draft<'_> {
+    /// Opens an allocation for everything that replicas hold. The ledger must have none.
+    pub(crate) fn count_holdings_anew(&mut self) {
+        self.counts_holdings_anew = true;
+    }
+}
+
 /// Returns the changes of the ledger that follow from a draft.
 pub(super) fn changes(draft: &Draft<'_>) -> Vec<Change> {
     let tables = draft.base.tables();
@@ -80,11 +87,16 @@ pub(super) fn changes(draft: &Draft<'_>) -> Vec<Change> {
 /// Returns the changed holdings in the order of replicas.
 fn moves(draft: &Draft<'_>) -> Vec<Move> {
     let move_of = |id: &ReplicaId| {
-        let old = Holding::of(draft.base.replica(*id));
+        let old = if draft.counts_holdings_anew { None } else { draft.base.replica(*id) };
+        let old = Holding::of(old);
         let new = Holding::of(draft.replica(*id));
         (old != new).then_some(Move { id: *id, old, new })
     };
-    draft.replicas.changed.keys().filter_map(move_of).collect()
+    if draft.counts_holdings_anew {
+        draft.replicas.base.iter().filter_map(|(id, _)| move_of(id)).collect()
+    } else {
+        draft.replicas.changed.keys().filter_map(move_of).collect()
+    }
 }
 
 /// The rate of one replica of each role.

@@ -3,7 +3,7 @@
 use muster_model::{PersonId, TokenId};
 
 use super::Draft;
-use crate::people::{Person, credentials};
+use crate::people::Person;
 use crate::record::Token;
 
 impl Draft<'_> {
@@ -23,13 +23,5 @@ impl Draft<'_> {
     pub(crate) fn last_person_id(&self) -> Option<PersonId> {
         let stored = self.people.base.iter().next_back().map(|(id, _)| *id);
         stored.max(self.people.changed.keys().next_back().copied())
-    }
-
-    /// Migrates the users of versions 0.1 to 0.3, who are only tokens.
-    pub(super) fn adopt_tokens(&mut self) {
-        let tokens = self.tokens.base;
-        for (id, _) in tokens.iter().filter(|(_, token)| token.holder.is_none()) {
-            credentials::adopt(self, id);
-        }
     }
 }

@@ -120,7 +120,7 @@ impl Draft<'_> {
         let Some(mut before) = self.base.current_inputs(job) else { return };
 
         let mut record = self.provenances.get(job).cloned().unwrap_or_default();
-        // Only the gang tells whether an array, or a job from before 0.5, has run.
+        // Only the gang tells whether an array, or a job without this record, has run.
         let has_reached_main = before.spec.step() >= before.spec.main_step();
         let opened = self.base.gang(job).filter(|gang| {
             has_reached_main && (gang.opened.is_some() || gang.earlier_starts.is_some())

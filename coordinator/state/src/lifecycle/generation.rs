@@ -35,7 +35,7 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
         draft.set_contents(job, Some(contents));
     }
 
-    // A job that an older version created has reserved no id.
+    // A stored job may have reserved no id.
     let namespace = draft.expect_job(job).key.namespace.clone();
     draft.reserve_namespace_account(&namespace);
     let spec = draft.expect_job(job).gang.clone();

@@ -74,9 +74,6 @@ pub(crate) fn set_gang_phase(draft: &mut Draft<'_>, job: JobId, phase: GangPhase
         let old = std::mem::replace(&mut gang.phase, phase);
         gang.since = draft.now;
         draft.set_gang(job, Some(gang));
-        if old.is_placed() != phase.is_placed() {
-            run_time::adopt(draft, job, old.is_placed());
-        }
         run_time::update(draft, job);
         if old == GangPhase::Running && array::is_array(draft, job) {
             array::on_stopping(draft, job);

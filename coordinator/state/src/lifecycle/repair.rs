@@ -1,8 +1,7 @@
 //! Repair: a stopped gang keeps its healthy nodes and its survivors, and waits for the scheduler to
 //! find slots for its other ranks.
 //!
-//! A gang under repair is in the phase `Backoff`, without a failure. This needs nothing that a
-//! member of 0.2 cannot read, and a leader of 0.2 finishes the repair when the timer fires.
+//! A gang under repair is in the phase `Backoff`, without a failure.
 
 use muster_model::{GangPhase, JobId, Millis, NodeId, ResourceName, Resources, RoleSpec, Slot};
 

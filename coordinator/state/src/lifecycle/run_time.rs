@@ -1,8 +1,4 @@
 //! Counts a job's running time, and keeps the timer of its time limit.
-//!
-//! Version 0.2 has no running time and counts from the job's start time. A job without a
-//! [`RunTime`] keeps doing so until every member is upgraded and the job waits, or enters or leaves
-//! the queue.
 
 use muster_model::{JobId, JobPhase, Millis, Timestamp};
 
@@ -64,25 +60,9 @@ pub(crate) fn skip_since(draft: &mut Draft<'_>, job: JobId, from: Timestamp) {
     }
 }
 
-/// Gives a job of version 0.2 a running time, before its gang enters or leaves the queue.
-/// `was_running` tells which.
-pub(super) fn adopt(draft: &mut Draft<'_>, job: JobId, was_running: bool) {
-    let status = draft.expect_status(job);
-    if status.run_time.is_none() {
-        // It is not known how long the job had waited, so its present deadline stays the limit.
-        let since = if was_running { status.started } else { None };
-        let run_time = Some(RunTime { since, ..RunTime::default() });
-        let status = JobStatus { run_time, ..status.clone() };
-        draft.set_status(job, Some(status));
-    }
-}
-
-/// Fails a job that has reached its time limit, unless the timer is one that version 0.2 set for a
-/// job that still waits.
+/// Fails a job that has reached its time limit.
 pub(crate) fn timer_fired(draft: &mut Draft<'_>, job: JobId) {
     if is_running(draft, job) {
         finish::deadline_passed(draft, job);
-    } else {
-        adopt(draft, job, false);
     }
 }

@@ -29,7 +29,7 @@ pub struct FixedThreads {
 
 /// Fixes the threads of the roles that have none yet, after their replicas were assigned.
 pub(crate) fn fix(draft: &mut Draft<'_>, id: JobId) {
-    let Some(known) = &draft.expect_gang(id).threads else { return };
+    let known = draft.expect_gang(id).threads.clone().unwrap_or_default();
     let spec = &draft.expect_job(id).gang;
     let max_size = *spec.sizes().end();
     let mut threads = known.clone();
@@ -48,7 +48,7 @@ pub(crate) fn fix(draft: &mut Draft<'_>, id: JobId) {
         }
     }
 
-    if threads != *known {
+    if threads != known {
         let gang = Gang { threads: Some(threads), ..draft.expect_gang(id).clone() };
         draft.set_gang(id, Some(gang));
     }

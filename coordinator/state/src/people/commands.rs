@@ -112,7 +112,7 @@ pub(super) fn new_person(
 }
 
 /// Like [`new_person`], without its checks.
-pub(super) fn new_record(draft: &Draft<'_>, name: &PersonName) -> (PersonId, Person) {
+pub(crate) fn new_record(draft: &Draft<'_>, name: &PersonName) -> (PersonId, Person) {
     // Ids follow the clock and the epoch, so a restored cluster skips those handed out since its
     // backup.
     let next = draft.last_person_id().map_or(0, |last| last.0 + 1);

@@ -5,7 +5,7 @@ use muster_model::{
     Timestamp, TokenId,
 };
 
-use super::commands::{new_person, new_record, storable_groups};
+use super::commands::{new_person, storable_groups};
 use super::{Holder, People, Person, ProviderLink};
 use crate::draft::Draft;
 use crate::record::{Token, TokenPurpose};
@@ -247,8 +247,8 @@ fn make_room(
     }
 }
 
-/// Removes a token and everything that was made with it, so that removing `user-NAME` ends as much
-/// as it did in version 0.3. That also works after its holder has retired it.
+/// Removes a token and everything that was made with it, so that removing `user-NAME` ends all
+/// access that it gave. That also works after its holder has retired it.
 pub(crate) fn end(draft: &mut Draft<'_>, people: &People, id: &TokenId) -> Result<(), Reason> {
     if people.token(id).is_none() && people.children(id).next().is_none() {
         return Err(Reason::TokenNotFound { token: id.clone() });
@@ -287,25 +287,4 @@ pub(super) fn retire(draft: &mut Draft<'_>, people: &People, id: &TokenId) -> Re
         }
     }
     Ok(())
-}
-
-/// Makes the user of a token in the format of 0.3 a person, once every member can read that. The
-/// token keeps its id and its secret.
-pub(crate) fn adopt(draft: &mut Draft<'_>, id: &TokenId) {
-    let Some(token) = draft.token(id).filter(|token| token.holder.is_none()) else { return };
-    // The names of service accounts are not valid for people.
-    let Some(Ok(name)) = id.user_token_name().map(PersonName::new) else { return };
-
-    let token = token.clone();
-    let person = match draft.base.people().named(name.as_str()) {
-        Some((person, _)) => person,
-        None => {
-            let (person, record) = new_record(draft, &name);
-            draft.set_person(person, record);
-            person
-        }
-    };
-    let holder =
-        Holder { person, kind: CredentialKind::Api, parent: None, description: String::new() };
-    draft.set_token(id.clone(), Some(Token { holder: Some(holder), ..token }));
 }

@@ -116,7 +116,7 @@ impl People {
     }
 
     /// Returns the person who is the owner of a job or an object. They may have been removed.
-    /// Service accounts, the operator and users of an older version are not people.
+    /// Service accounts and the operator are not people.
     pub fn owner(&self, owner: &UserName) -> Option<(PersonId, &Person)> {
         self.holders_of(owner.login_name()).find(|(_, person)| person.owner == *owner)
     }

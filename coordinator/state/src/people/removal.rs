@@ -45,8 +45,8 @@ struct Edit {
 }
 
 impl State {
-    /// Whether there is a user of this name to remove. One whose token was removed before the
-    /// upgrade to 0.4 is not a person, but may have left roles and usage behind.
+    /// Whether there is a user of this name to remove. A name that is no person may still have
+    /// roles and usage.
     pub fn knows_user(&self, name: &PersonName) -> bool {
         self.people().named(name.as_str()).is_some()
             || !edits(self, name).is_ok_and(|edits| edits.is_empty())

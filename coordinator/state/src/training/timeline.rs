@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    Cause, Checkpoint, Curves, Fault, Fence, Generation, JobId, JobPhase, Millis, Rank, ReplicaId,
+    Cause, Checkpoint, Fault, Fence, Generation, JobId, JobPhase, Millis, Rank, ReplicaId,
     STEP_REPORT_INTERVAL, Timestamp, TrainingReport, TrainingStep, supersedes,
 };
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::ranks::name;
 use crate::draft::Draft;
 use crate::messages;
+use crate::migration::TimelineCurves;
 
 /// Limit for the stored generations. Older ones still count towards the goodput.
 const MAX_SPANS: usize = 32;
@@ -22,10 +23,9 @@ pub struct Timeline {
     pub spans: Vec<Span>,
     /// The values that rank 0 reported with a recent step.
     pub values: BTreeMap<String, String>,
-    /// The values that rank 0 reported with its steps, until the job has a record in the table
-    /// `curves`. Read both with [`crate::State::curves`].
-    #[serde(default, skip_serializing_if = "Curves::is_empty")]
-    pub curves: Curves,
+    /// Empty once the state is migrated.
+    #[serde(default, skip_serializing_if = "TimelineCurves::is_empty")]
+    pub(crate) curves: TimelineCurves,
     /// The total time for which generations before `spans` held nodes.
     earlier: Millis,
     /// The training time contained in the checkpoint that the last generation resumed from.

@@ -19,6 +19,7 @@ mod faults;
 mod findings;
 mod first_fit;
 mod local_checkpoints;
+mod migration;
 mod nodes;
 mod own_checkpoints;
 mod owners;

@@ -218,6 +218,14 @@ impl World {
         world
     }
 
+    /// Writes records as an earlier release would have left them.
+    pub(crate) fn overwrite(&mut self, changes: Vec<muster_state::Change>) {
+        let changes = muster_state::Changes::new(changes);
+        let index = muster_state::Index(self.state.applied().0 + 1);
+        self.state.apply(index, &changes);
+        self.follower.apply(index, &changes);
+    }
+
     /// Sets the version of the first member.
     pub(crate) fn announce(&mut self, version: &str) -> Result<Accepted, Reason> {
         let member =

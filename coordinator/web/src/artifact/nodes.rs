@@ -36,7 +36,7 @@ impl<'a> NodeRequest<'a> {
         let mut survey = self.survey(folder).await;
 
         let node = match survey.locate(folder) {
-            // An agent of version 0.3 does not take part in the survey.
+            // A writer that is connected may only have been too slow for the survey.
             Whereabouts::Missing(Missing::Unreachable(_))
                 if survey.has_one_writer(folder)
                     && self.context.hub.connected().contains(&survey.writers(folder)[0]) =>

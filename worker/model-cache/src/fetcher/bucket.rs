@@ -65,7 +65,7 @@ impl Bucket {
             version: object.tag,
             checksum: None,
         });
-        // Servers do not read them, and the pins that 0.4 has recorded for services lack them.
+        // Servers do not read them, and the stored pins of services lack them.
         let files = files.filter(|file| remote.purpose != Purpose::Model || !file.is_flag());
         let bucket =
             Self { uri: uri.to_owned(), settings: settings.clone(), client: client.into() };

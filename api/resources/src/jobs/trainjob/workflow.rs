@@ -146,7 +146,7 @@ fn obstacle(
 }
 
 /// Describes an initializer whose only way to pass files to the trainer is an `emptyDir`. That
-/// works only in an init container, as which release 0.3 ran it.
+/// works only in an init container.
 fn unshared_volume(blueprint: &Blueprint, trainer: usize) -> Option<String> {
     fn volumes(step: &Step) -> &[Value] {
         items(&step.job["template"]["spec"]["volumes"])
