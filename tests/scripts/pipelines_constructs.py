@@ -135,6 +135,12 @@ def nested_loops(folder: str):
             note(folder=folder, name=f"{y}", value=f"{both.output}")
 
 
+@dsl.pipeline
+def fields_in_texts(folder: str, settings: list = [{"name": "slow", "lr": 0.01}, {"name": "fast", "lr": 0.1}]):
+    with dsl.ParallelFor(settings) as setting:
+        note(folder=folder, name=setting.name, value=f"--lr={setting.lr}")
+
+
 @dsl.component
 def hear(folder: str, status: dsl.PipelineTaskFinalStatus):
     import pathlib
@@ -354,6 +360,7 @@ PIPELINES = {
     branches: ({"taken": "elif", "never": None}, True),
     loops: ({"total": "9", "large": "3 of 6"}, True),
     nested_loops: ({"10": "11", "20": "21", "30": "32"}, True),
+    fields_in_texts: ({"slow": "--lr=0.01", "fast": "--lr=0.1"}, True),
     exits: ({"heard": "FAILED exit-handler-1", "after": None}, False),
     within: ({"doubled": "16"}, True),
     defaults: ({"bare": "None 5 None", "given": "x 6 None"}, True),
@@ -373,7 +380,7 @@ PIPELINES = {
     odd_artifacts: ({"all": "moved 9000000 " + str([7, "NaN", '"NaN\\'])}, True),
 }
 # kfp.local 2.17 starts no containers as processes, and fails at the inputs of the others.
-ONLY_HERE = [placeholders, types, loops, nested_loops, defaults]
+ONLY_HERE = [placeholders, types, loops, nested_loops, fields_in_texts, defaults]
 # kfp.local has no platform features, and leaves artifacts where they were written.
 ONLY_HERE += [secrets, claims, workspace, timeout, handed_on, odd_artifacts, changed_input, long_input, not_handed_down]
 

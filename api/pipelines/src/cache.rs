@@ -80,21 +80,11 @@ pub(crate) fn fingerprint(
             "artifacts": artifacts,
             "run": run_scope,
             "env": container.env.iter().map(|var| [&var.name, &var.value]).collect::<Vec<_>>(),
-            "platform": [
-                settings.container.get("env"),
-                settings.pod.get("volumes"),
-                annotations,
-            ],
+            "annotations": annotations,
+            "settings": relevant_settings(settings),
             "outputs": [values, files],
             "program": [[&container.image], &container.command, &container.args],
         });
-        // Without this entry, the key is the one under which earlier releases cached the step.
-        let further = further_settings(settings);
-        if let Value::Object(key) = &mut key
-            && further.iter().any(|fields| !fields.is_empty())
-        {
-            key.insert("settings".into(), json!(further));
-        }
         key.sort_all_objects();
         add(&key.to_string());
     } else {
@@ -111,14 +101,12 @@ pub(crate) fn fingerprint(
     hex::encode(digest.finalize())
 }
 
-/// Returns the labels, the fields of the pod and those of the container that may change a result,
-/// except for the variables and volumes, which have their own place in the key.
-fn further_settings(settings: &PodSettings) -> [Map<String, Value>; 3] {
+/// Returns the labels, the fields of the pod and those of the container that may change a result.
+fn relevant_settings(settings: &PodSettings) -> [Map<String, Value>; 3] {
     let mut labels = settings.metadata.labels().clone();
     labels.retain(|name, _| !IGNORED_LABEL_PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
 
     let mut pod = settings.pod.clone();
-    pod.remove("volumes");
     remove_ignored(&mut pod);
     if let Some(Value::Array(containers)) = pod.get_mut("initContainers") {
         for container in containers.iter_mut().filter_map(Value::as_object_mut) {
@@ -127,7 +115,6 @@ fn further_settings(settings: &PodSettings) -> [Map<String, Value>; 3] {
     }
 
     let mut container = settings.container.clone();
-    container.remove("env");
     remove_ignored(&mut container);
     [labels, pod, container]
 }

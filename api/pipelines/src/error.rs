@@ -25,6 +25,10 @@ pub(crate) enum TaskError {
     InputType { name: String, source: TypeError },
     #[error("no value is provided for the required input {}", names.join(", "))]
     MissingInputs { names: Vec<String> },
+    #[error("it uses the output {output} of {task}, which has no value")]
+    MissingValue { task: String, output: String },
+    #[error("the item of the loop has no value for the field {field}")]
+    MissingItemField { field: String },
 
     #[error("the loop's input {name} has no value")]
     MissingLoopInput { name: String },

@@ -59,21 +59,31 @@ pub(crate) fn evaluate_condition(
 
 /// Applies a selector expression to a value.
 pub(crate) fn select(selector: &str, value: &Value) -> Result<Value, ExpressionError> {
-    let text = match value {
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
     // This is the only form that the SDK writes. Bypassing CEL preserves the order of fields.
     let key =
         selector.strip_prefix("parseJson(string_value)[").and_then(|key| key.strip_suffix(']'));
-    if let Some(key) = key.and_then(|key| serde_json::from_str::<String>(key).ok()) {
-        let object: Value =
-            serde_json::from_str(&text).map_err(|_| ExpressionError::NotAnObject(value.clone()))?;
-        let found = object.get(&key).cloned();
-        return found
-            .ok_or_else(|| ExpressionError::MissingField { value: value.clone(), field: key });
+    match key.and_then(|key| serde_json::from_str::<String>(key).ok()) {
+        Some(key) => field(value, &key),
+        None => evaluate(selector, "string_value", &Value::String(as_json(value))),
     }
-    evaluate(selector, "string_value", &Value::String(text))
+}
+
+/// Returns a field of an object, or of the object that a string holds as JSON.
+pub(crate) fn field(value: &Value, name: &str) -> Result<Value, ExpressionError> {
+    let object: Value = serde_json::from_str(&as_json(value))
+        .map_err(|_| ExpressionError::NotAnObject(value.clone()))?;
+    let found = object.get(name).cloned();
+    found.ok_or_else(|| ExpressionError::MissingField { value: value.clone(), field: name.into() })
+}
+
+fn as_json(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// Returns the names of the parameters that a condition reads in the form that the SDK writes.
+pub(crate) fn parameter_names(condition: &str) -> impl Iterator<Item = &str> {
+    let uses = condition.split("inputs.parameter_values['").skip(1);
+    uses.filter_map(|rest| Some(rest.split_once("']")?.0))
 }
 
 fn evaluate(expression: &str, variable: &str, value: &Value) -> Result<Value, ExpressionError> {

@@ -8,6 +8,7 @@
 
 mod artifact;
 mod cache;
+mod channels;
 mod contract;
 mod error;
 mod expression;
@@ -20,6 +21,7 @@ mod placeholders;
 mod platform;
 mod problem;
 mod program;
+mod references;
 mod run;
 mod schedule;
 mod spec;

@@ -154,6 +154,46 @@ impl Placeholders<'_> {
     }
 }
 
+/// An input or output that a placeholder names.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Reference<'r> {
+    InputParameter(&'r str),
+    InputArtifact(&'r str),
+    OutputParameter(&'r str),
+    OutputArtifact(&'r str),
+}
+
+impl<'r> Reference<'r> {
+    pub(crate) fn name(self) -> &'r str {
+        let (Self::InputParameter(name)
+        | Self::InputArtifact(name)
+        | Self::OutputParameter(name)
+        | Self::OutputArtifact(name)) = self;
+        name
+    }
+}
+
+/// Returns what the placeholders in a text refer to.
+pub(crate) fn references(text: &str) -> impl Iterator<Item = Reference<'_>> {
+    text.split("{{$").skip(1).filter_map(|rest| match parse_path(rest.split_once("}}")?.0)?[..] {
+        ["inputs", "parameters", name] => Some(Reference::InputParameter(name)),
+        ["inputs", "artifacts", name, ..] => Some(Reference::InputArtifact(name)),
+        ["outputs", "parameters", name, "output_file"] => Some(Reference::OutputParameter(name)),
+        ["outputs", "artifacts", name, ..] => Some(Reference::OutputArtifact(name)),
+        _ => None,
+    })
+}
+
+/// Returns what the placeholders in the strings of a JSON value refer to.
+pub(crate) fn references_in(value: &Value) -> Vec<Reference<'_>> {
+    match value {
+        Value::String(text) => references(text).collect(),
+        Value::Array(items) => items.iter().flat_map(references_in).collect(),
+        Value::Object(items) => items.values().flat_map(references_in).collect(),
+        _ => Vec::new(),
+    }
+}
+
 /// Returns a field of the first artifact or, for an empty path, the whole list as JSON.
 fn artifact_field(artifacts: &[Artifact], path: &[&str]) -> Result<String, Unsupported> {
     let as_json = || artifacts.iter().map(Artifact::to_runtime).collect::<Value>().to_string();

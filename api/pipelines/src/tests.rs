@@ -3,6 +3,7 @@
 mod cache_keys;
 mod failures;
 mod large_loops;
+mod references;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::scope::{CHANNEL_PREFIX, Scope};
+use super::scope::Scope;
 use super::{Evaluator, Siblings};
 use crate::artifact::Inputs;
+use crate::channels::{CHANNEL_PREFIX, is_group, split_field};
 use crate::contract::{Attempt, Contract, StepId};
 use crate::error::TaskError;
 use crate::expression;
@@ -50,6 +51,10 @@ impl Evaluator<'_> {
             }
         }
 
+        if !is_group(task) {
+            check_embedded(task, component, &inputs)?;
+        }
+
         // Constants may refer to other inputs of the task, so they are resolved last.
         for (input_name, source, value) in templates {
             let id = StepId::new(&self.run.id, task_path, Attempt::default());
@@ -82,7 +87,7 @@ impl Evaluator<'_> {
         let from_outer = |name: &str| outer.parameter(&format!("{CHANNEL_PREFIX}{name}"));
         let mut found = self.parameter(source, outer, siblings);
         if let (None, Some(name)) = (&found, &source.component_input_parameter) {
-            found = from_outer(name).cloned();
+            found = from_outer(name);
         }
         if let (None, Some(output)) = (&found, &source.task_output_parameter) {
             let task = &output.producer_task;
@@ -90,7 +95,7 @@ impl Evaluator<'_> {
             let value = from_outer(&format!("{task}-{name}")).ok_or_else(|| {
                 TaskError::MissingPlatformInput { task: task.clone(), output: name.clone() }
             })?;
-            found = Some(value.clone());
+            found = Some(value);
         }
         match (found, &*source.parameter_expression_selector) {
             (found @ None, _) | (found, "") => Ok(found),
@@ -110,10 +115,10 @@ impl Evaluator<'_> {
         }
 
         if let Some(name) = &source.component_input_parameter {
-            return outer.parameter(name).cloned();
+            return outer.parameter(name);
         }
         if let Some(value) = &source.runtime_value {
-            let named = || outer.parameter(value.runtime_parameter.as_ref()?).cloned();
+            let named = || outer.parameter(value.runtime_parameter.as_ref()?);
             return value.constant().cloned().map(values::normalize).or_else(named);
         }
 
@@ -134,6 +139,29 @@ impl Evaluator<'_> {
             "pipelineTaskName": name,
         }))
     }
+}
+
+/// Fails if an output or the field of a loop's item is missing from a text, such as an f-string.
+/// The SDK passes such a value as an input that the component does not declare.
+fn check_embedded(task: &Task, component: &Component, inputs: &Inputs) -> Result<(), TaskError> {
+    let declared = &component.input_definitions.parameters;
+    for (name, source) in &task.inputs.parameters {
+        if declared.contains_key(name) || inputs.parameters.contains_key(name) {
+            continue;
+        }
+        if let Some(output) = &source.task_output_parameter {
+            let task = output.producer_task.clone();
+            return Err(TaskError::MissingValue {
+                task,
+                output: output.output_parameter_key.clone(),
+            });
+        }
+        if let Some((_, field)) = source.component_input_parameter.as_deref().and_then(split_field)
+        {
+            return Err(TaskError::MissingItemField { field: field.into() });
+        }
+    }
+    Ok(())
 }
 
 /// Returns the name of a state in KFP's metadata store, which is the one that exit tasks expect.

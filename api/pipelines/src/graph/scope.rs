@@ -4,13 +4,10 @@ use serde_json::Value;
 
 use super::Siblings;
 use crate::artifact::Inputs;
+use crate::channels::{CHANNEL_PREFIX, is_group, item_field};
+use crate::expression;
 use crate::pipeline::EXIT_HANDLER_PREFIX;
 use crate::spec::{RetryPolicy, Task, TriggerStrategy};
-
-/// The prefix with which the SDK names an outer value inside a group.
-pub(super) const CHANNEL_PREFIX: &str = "pipelinechannel--";
-/// The prefixes of the components that the SDK generates for groups. Any other DAG is a pipeline.
-const GROUP_PREFIXES: [&str; 3] = ["comp-for-loop-", "comp-condition-", "comp-exit-handler-"];
 
 /// A DAG that is being evaluated.
 pub(super) struct Scope<'s> {
@@ -72,17 +69,22 @@ impl Scope<'_> {
 
     /// Returns an input of the DAG. The SDK fails to hand some parameters down into groups, so a
     /// missing one is looked up in the DAGs around it, as far as the pipeline that defines it.
-    pub(super) fn parameter(&self, name: &str) -> Option<&Value> {
+    /// It never hands down the field of a loop's item in an f-string, so that is read from the item.
+    pub(super) fn parameter(&self, name: &str) -> Option<Value> {
         let parameters = &self.inputs.parameters;
         if let Some(value) = parameters.get(name) {
-            return Some(value);
+            return Some(value.clone());
+        }
+        if let Some(iterator) = &self.task.parameter_iterator
+            && let Some(field) = item_field(&iterator.item_input, name)
+        {
+            return expression::field(parameters.get(&iterator.item_input)?, field).ok();
         }
         let plain_name = name.strip_prefix(CHANNEL_PREFIX)?;
-        let component = &self.task.component_ref.name;
-        if GROUP_PREFIXES.iter().any(|prefix| component.starts_with(prefix)) {
+        if is_group(self.task) {
             self.context.outer?.parameter(name)
         } else {
-            parameters.get(plain_name)
+            parameters.get(plain_name).cloned()
         }
     }
 }

@@ -37,7 +37,7 @@ fn each_setting_that_can_change_a_result_changes_the_key() {
 }
 
 #[test]
-fn a_step_with_only_settings_for_its_placement_has_the_key_of_version_0_6() {
+fn settings_for_the_placement_of_a_step_do_not_change_its_key() {
     let placed = json!({
         "nodeSelector": {"labels": {"disk": "ssd"}},
         "tolerations": [{"key": "gpu", "operator": "Exists"}],
@@ -47,10 +47,5 @@ fn a_step_with_only_settings_for_its_placement_has_the_key_of_version_0_6() {
         "activeDeadlineSeconds": "60",
         "podMetadata": {"labels": {"kueue.x-k8s.io/queue-name": "night"}},
     });
-    for settings in [json!({}), placed] {
-        assert_eq!(
-            key_with(&settings),
-            "d6b85db940e2353d37e6c2dd1882aac444056eb99e4844bb990ea1743d408b82"
-        );
-    }
+    assert_eq!(key_with(&placed), key_with(&json!({})));
 }

@@ -2,7 +2,7 @@
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource, age};
 use muster_model::annotations::Scope;
-use muster_pipelines::{Pipeline, Problems};
+use muster_pipelines::{Pipeline, Platform, Problems};
 use serde_json::Value;
 
 use crate::action::Action;
@@ -169,7 +169,13 @@ pub(crate) fn check_pipeline(parent: &JsonCursor<'_>, findings: &mut Findings) -
         findings.note(spec.path(), warning);
     }
     match Pipeline::read(value) {
-        Ok(pipeline) => Some(pipeline),
+        Ok(pipeline) => {
+            let platform = parent.field("platformSpec").value().map(Platform::read);
+            if let Err(problems) = pipeline.check_references(&platform.unwrap_or_default()) {
+                report(spec, problems, findings);
+            }
+            Some(pipeline)
+        }
         Err(problems) => {
             report(spec, problems, findings);
             None
