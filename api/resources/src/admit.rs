@@ -7,7 +7,7 @@ mod tests;
 use muster_model::annotations::{
     FOLDER, Folder, JobOptions, LAUNCHER, Scope, WORKSPACE, Workspace,
 };
-use muster_model::{FieldError, FieldPath, GangSpec, JobKey, JobName};
+use muster_model::{FieldError, FieldPath, GangSpec, JobKey, JobName, ObjectMeta};
 use serde_json::Value;
 use thiserror::Error;
 
@@ -85,6 +85,21 @@ impl Resource {
         })
     }
 
+    /// Validates a manifest that a user submits. Unlike [`Self::admit`], which also serves the jobs
+    /// that stored objects create, this refuses values that cannot be used.
+    ///
+    /// # Errors
+    /// All field errors at once.
+    pub fn admit_submission(
+        self,
+        manifest: &Value,
+        context: &AdmitContext,
+    ) -> Result<Admission, Rejection> {
+        let admission = self.admit(manifest, context)?;
+        admission.refuse_unusable(&[])?;
+        Ok(admission)
+    }
+
     /// Validates an update of the `stored` manifest, whose status is `status`. Returns `None` if
     /// nothing changes.
     ///
@@ -99,13 +114,13 @@ impl Resource {
     ) -> Result<Option<Admission>, Rejection> {
         let prepared = self.definition().prepare_change(stored, new);
         let new = prepared.as_ref().unwrap_or(new);
-        // Skip expansion if the spec is unchanged: the job's labels and finalizers must stay
-        // editable even if objects that it refers to were deleted.
-        let is_unchanged = |part: &str| new.pointer(part) == stored.pointer(part);
-        let needs_no_gang = self.job().is_none()
-            || is_unchanged("/spec")
-                && is_unchanged("/metadata/annotations/muster.dev~1folder")
-                && !scheduling::metadata_differs(stored, new);
+        // A job keeps its gang without an expansion if it can, so that it can be stopped, resumed
+        // and labelled whatever has become of the objects that it refers to.
+        let needs_no_gang = self.job().is_none_or(|kind| {
+            update::has_same_spec(stored, new, kind)
+                && new.annotation(FOLDER) == stored.annotation(FOLDER)
+                && !scheduling::metadata_differs(stored, new)
+        });
         let admission = if needs_no_gang {
             check_is_object(new)?;
             Admission::Object(admit_object(self, new, Some(stored), context)?)
@@ -116,6 +131,12 @@ impl Resource {
         let new = admission.manifest();
         if new == stored {
             return Ok(None);
+        }
+        // An update may keep the unusable values that the object has, but not add any.
+        if admission.warnings().iter().any(|warning| warning.as_error().is_some())
+            && let Ok(earlier) = self.admit(stored, context)
+        {
+            admission.refuse_unusable(earlier.warnings())?;
         }
 
         let is_replaced =
@@ -155,6 +176,12 @@ impl Resource {
         self.job().is_some_and(|kind| update::resumes(stored, new, kind))
     }
 
+    /// Whether an accepted manifest suspends its job.
+    pub fn suspends(self, manifest: &Value) -> bool {
+        let spec = JsonCursor::root(manifest).field("spec");
+        self.job().is_some_and(|kind| kind.policies(&spec, &mut Findings::default()).run.suspend)
+    }
+
     /// Whether a job keeps its gang when the accepted manifest `new` replaces `stored`.
     pub fn keeps_gang(self, stored: &Value, new: &Value) -> bool {
         self.job().is_none_or(|kind| update::keeps_gang(stored, new, kind))
@@ -177,6 +204,16 @@ impl Admission {
             Self::Job(job) => &job.warnings,
             Self::Object(object) => &object.warnings,
         }
+    }
+
+    /// Refuses the values that cannot be used, except those in `tolerated`.
+    fn refuse_unusable(&self, tolerated: &[Warning]) -> Result<(), Rejection> {
+        let new = self.warnings().iter().filter(|warning| !tolerated.contains(warning));
+        let errors: Vec<FieldError> = new.filter_map(Warning::as_error).collect();
+        if errors.is_empty() {
+            return Ok(());
+        }
+        Err(Rejection::Invalid { object: metadata::describe(self.manifest()), errors })
     }
 }
 

@@ -1,25 +1,25 @@
-//! Warnings about `muster.dev/` annotations that would have no effect.
+//! Finds the `muster.dev/` annotations that would have no effect.
 //!
-//! They are never errors, not even with strict field validation: other tools may add annotations,
-//! and earlier versions accepted them.
+//! An unknown or misplaced key only gets a warning, even with strict field validation, because
+//! other tools add and copy annotations.
 
 #[cfg(test)]
 mod tests;
 
 use muster_model::annotations::{
-    FAIL_ON, HANG_AFTER, KEYS, Key, LAUNCHER, OBSERVE, PREFIX, Scope, ValueType,
+    FAIL_ON, HANG_AFTER, KEYS, Key, LAUNCHER, OBSERVE, PREFIX, SUBMIT_DIR, Scope,
+    VIRTUAL_ENVIRONMENT, ValueType, WARM, WORLD_SIZE,
 };
 
 use crate::parse::cursor::JsonCursor;
-use crate::parse::document::shorten;
 use crate::parse::findings::Findings;
 use crate::parse::suggest::nearest;
 
 /// The scopes of a pod template.
 pub(crate) const POD_TEMPLATE: &[Scope] = &[Scope::PodTemplate, Scope::Replica];
 
-/// The longest part of a value that a warning repeats.
-const MAX_SHOWN_CHARS: usize = 80;
+/// The keys whose values are used even if they do not have the documented form.
+const USED_AS_WRITTEN: [&str; 4] = [SUBMIT_DIR, VIRTUAL_ENVIRONMENT, WARM, WORLD_SIZE];
 
 /// Checks the `muster.dev/` keys in the `metadata` of an object or a template that has these
 /// scopes.
@@ -27,7 +27,14 @@ pub(crate) fn check(metadata: &JsonCursor<'_>, scopes: &[Scope], findings: &mut 
     for (name, value) in metadata.field("annotations").entries() {
         let warning = match Key::find(name) {
             Some(key) if findings.is_on_kubernetes() && key.name != LAUNCHER => {
-                on_kubernetes(key, scopes, value.text().unwrap_or_default())
+                if !key.scopes.contains(&Scope::KubernetesJob) {
+                    Some("has no effect on Kubernetes; it needs a Muster cluster".to_owned())
+                } else if scopes.contains(&Scope::Job) {
+                    check_value(key, &value, findings);
+                    None
+                } else {
+                    Some(misplaced(key))
+                }
             }
             Some(key) if !key.scopes.iter().any(|scope| scopes.contains(scope)) => {
                 Some(misplaced(key))
@@ -35,7 +42,10 @@ pub(crate) fn check(metadata: &JsonCursor<'_>, scopes: &[Scope], findings: &mut 
             Some(key) if [HANG_AFTER, FAIL_ON].contains(&key.name) && is_unobserved(metadata) => {
                 Some(format!("has no effect, because {OBSERVE} is false"))
             }
-            Some(key) => value.text().and_then(|text| unusable(key, text)),
+            Some(key) => {
+                check_value(key, &value, findings);
+                None
+            }
             None => unknown(name),
         };
         if let Some(warning) = warning {
@@ -60,15 +70,6 @@ pub(crate) fn check_pipeline_steps(platform: &JsonCursor<'_>, findings: &mut Fin
     }
 }
 
-/// The warning for a known key on a job that the Kubernetes operator runs, or on one of its
-/// templates.
-fn on_kubernetes(key: &Key, scopes: &[Scope], value: &str) -> Option<String> {
-    if !key.scopes.contains(&Scope::KubernetesJob) {
-        return Some("has no effect on Kubernetes; it needs a Muster cluster".to_owned());
-    }
-    if scopes.contains(&Scope::Job) { unusable(key, value) } else { Some(misplaced(key)) }
-}
-
 fn is_unobserved(metadata: &JsonCursor<'_>) -> bool {
     let value = metadata.field("annotations").field(OBSERVE);
     value.text().is_some_and(|text| ValueType::Flag.canonical(text) == Ok("false"))
@@ -79,13 +80,18 @@ fn misplaced(key: &Key) -> String {
     format!("has no effect here; it is {}", places.join(" or "))
 }
 
-fn unusable(key: &Key, value: &str) -> Option<String> {
-    let problem = key.value_type.canonical(value).err()?;
-    let shown = shorten(value, MAX_SHOWN_CHARS);
-    Some(match nearest(value.trim(), key.value_type.keywords().iter().copied()) {
-        Some(keyword) => format!("{shown:?} cannot be used; did you mean {keyword:?}?"),
-        None => format!("{shown:?} cannot be used; {problem}"),
-    })
+fn check_value(key: &Key, value: &JsonCursor<'_>, findings: &mut Findings) {
+    let Some(text) = value.text() else { return };
+    let Err(problem) = key.value_type.canonical(text) else { return };
+    let advice = match nearest(text.trim(), key.value_type.keywords().iter().copied()) {
+        Some(keyword) => format!("did you mean {keyword:?}?"),
+        None => problem.to_string(),
+    };
+    if USED_AS_WRITTEN.contains(&key.name) {
+        findings.note(value.path(), format!("is unlikely to work; {advice}"));
+    } else {
+        findings.unusable(value.path(), text, advice);
+    }
 }
 
 /// The warning for an unknown key that has Muster's prefix, or that is a known key with a mistyped

@@ -82,9 +82,9 @@ pub(crate) trait Definition: Sync {
     fn check_new_values(&self, _stored: Option<&Value>, _new: &Value, _to: &mut Findings) {}
 
     /// Whether an update may keep what the stored object has, although [`Self::check_in`] refuses
-    /// it by now. Otherwise not even a finalizer could be removed from such an object.
+    /// it by now. Otherwise an object could not be stopped once something that it names is gone.
     fn tolerates_stored_errors(&self, _stored: &Value, _new: &Value) -> bool {
-        false
+        true
     }
 
     /// Whether the objects are or create jobs. Such jobs start in the directory that the object was

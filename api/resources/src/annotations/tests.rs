@@ -62,7 +62,7 @@ fn fail_on_needs_known_findings_and_observation() {
 }
 
 #[test]
-fn mistakes_are_accepted_with_a_suggestion() {
+fn mistakes_get_a_suggestion() {
     for (key, value, expected) in [
         (
             "muster.dev/prefligth",
@@ -89,7 +89,7 @@ fn mistakes_are_accepted_with_a_suggestion() {
         let found = admitted(&annotated(json!({key: value, "example.com/warm": "x"}))).warnings;
         let [warning] = &found[..] else { panic!("{key}: {found:?}") };
         // Strict field validation would refuse an unknown field.
-        assert!(matches!(warning.kind, WarningKind::Note(_)));
+        assert!(!matches!(warning.kind, WarningKind::UnknownField { .. }));
         let expected = format!("{TEMPLATE}.annotations[{key}]: {expected}");
         assert!(warning.to_string().starts_with(&expected), "{warning}");
     }
@@ -134,4 +134,51 @@ fn other_resources_and_the_templates_of_runtimes_are_checked() {
         let found = key_warnings(&manifest);
         assert!(matches!(&found[..], [only] if only.ends_with("muster.dev/warm\"?")), "{found:?}");
     }
+}
+
+#[test]
+fn a_submission_is_refused_only_for_values_that_have_no_effect() {
+    let submit = |manifest: &Value| {
+        let result =
+            Resource::of_manifest(manifest).unwrap().admit_submission(manifest, &context());
+        result.err().map(|rejection| rejection.to_string())
+    };
+    let limit = json!({"kueue.x-k8s.io/max-exec-time-seconds": "1h"});
+    let class = json!({
+        "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": "a"},
+        "value": 1, "preemptionPolicy": "never",
+    });
+    for (manifest, expected) in [
+        (annotated(json!({"muster.dev/spread": "ture"})), r#"did you mean "true"?"#),
+        (annotated(json!({"muster.dev/hang-after": "5"})), "a time with a unit"),
+        (annotated(json!({"gpu-fraction": "half"})), "a number between 0 and 1"),
+        (with(job(), &[("metadata.labels", limit)]), "a whole number of seconds"),
+        (with(job(), &[("W.schedulingGates.0", json!({}))]), "give the gate a name"),
+        (class, "use PreemptLowerPriority or Never"),
+    ] {
+        let refusal = submit(&manifest).unwrap_or_else(|| panic!("{manifest} is accepted"));
+        assert!(refusal.contains(expected), "{refusal}");
+    }
+    for accepted in [
+        json!({"muster.dev/colour": "red"}),
+        json!({"muster.dev/minimize": "loss"}),
+        json!({"muster.dev/virtual-environment": ".venv"}),
+    ] {
+        assert_eq!(submit(&annotated(accepted)), None);
+    }
+}
+
+#[test]
+fn an_update_may_keep_an_unusable_value_but_not_add_one() {
+    let stored = annotated(json!({"muster.dev/spread": "ture"}));
+    let stored = with(stored, &[("metadata.annotations", json!({"muster.dev/workspace": "x"}))]);
+    let stored = admitted(&stored).manifest;
+    let resource = Resource::of_manifest(&stored).unwrap();
+    let update = |path: &str, value: Value| {
+        let new = with(stored.clone(), &[(path, value)]);
+        resource.admit_change(&stored, &Value::Null, &new, &context()).is_ok()
+    };
+    assert!(update("spec.runPolicy.suspend", json!(true)));
+    assert!(update("spec.runPolicy.backoffLimit", json!(2)));
+    assert!(!update("metadata.annotations.muster!dev/preemptible", json!("ture")));
 }

@@ -131,11 +131,6 @@ impl Definition for Experiment {
         budget::check_new_counts(stored, &root.field("spec"), findings);
     }
 
-    // An experiment must be stoppable even if the runtime that its template names is gone.
-    fn tolerates_stored_errors(&self, _stored: &Value, _new: &Value) -> bool {
-        true
-    }
-
     fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         budget::check_change(old, new, findings);
     }

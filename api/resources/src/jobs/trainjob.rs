@@ -197,7 +197,7 @@ fn prepare(job: &Job<'_>, findings: &mut Findings) -> Option<Prepared> {
     let mut path_mappings = trainer::apply(&trainer, &mut blueprint);
     let nodes = set_nodes(job, &mut blueprint, findings);
     torchtune::complete(&job.spec, &mut blueprint, torchtune_paths, findings);
-    warn_about_coordinator(&blueprint, findings);
+    check_coordinator(&blueprint, findings);
     claims::add(&mut blueprint, job.name);
     apply_pod_defaults(job, &mut blueprint.steps, findings);
     if !findings.is_on_kubernetes() {
@@ -272,9 +272,9 @@ fn whole_template(blueprint: &Blueprint, step: &Step) -> Value {
     template
 }
 
-/// Warns if the runtime's `coordinator` names no pod. JobSet refuses that, but earlier versions of
-/// Muster have run such jobs.
-fn warn_about_coordinator(blueprint: &Blueprint, findings: &mut Findings) {
+/// Checks that the runtime's `coordinator` names a pod. An index that is too large only gets a
+/// warning, because the pods get their label nevertheless.
+fn check_coordinator(blueprint: &Blueprint, findings: &mut Findings) {
     let coordinator = &blueprint.job_set["coordinator"];
     if coordinator.is_null() {
         return;
@@ -285,13 +285,8 @@ fn warn_about_coordinator(blueprint: &Blueprint, findings: &mut Findings) {
     let name = coordinator["replicatedJob"].as_str().unwrap_or_default();
     let Some(position) = blueprint.steps.iter().position(|step| step.name == name) else {
         let names: Vec<&str> = blueprint.steps.iter().map(|step| step.name.as_str()).collect();
-        let sentence = format!(
-            "there is no replicated job {name:?}, so the pods get no coordinator label; name one \
-             of {}",
-            names.join(", ")
-        );
-        findings.note(&path.field("replicatedJob"), sentence);
-        return;
+        let advice = format!("name one of the replicated jobs: {}", names.join(", "));
+        return findings.unusable(&path.field("replicatedJob"), name, advice);
     };
 
     // The pods of all Jobs of a replicated job are numbered in one sequence.

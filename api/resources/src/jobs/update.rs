@@ -12,7 +12,7 @@ mod tests;
 
 use muster_model::annotations::{FOLDER, LAUNCHER, RESUME, TORCHRUN_ENV};
 use muster_model::{FieldError, FieldPath, ObjectMeta, Problem, StatusConditions};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::jobs::kind::Kind;
 use crate::jobs::pytorch::{WORKERS, scales};
@@ -40,6 +40,24 @@ const LAUNCHER_PATH: &str = "metadata.annotations[muster.dev/launcher]";
 /// Whether the stored job is suspended.
 fn is_suspended(stored: &Value, kind: &dyn Kind) -> bool {
     kind.suspend_path().and_then(|path| stored.pointer(path)).is_some_and(|value| *value == true)
+}
+
+/// Whether two versions of a job have the same spec, apart from the field that suspends it.
+pub(crate) fn has_same_spec(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
+    let without_suspend = |manifest: &Value| {
+        let mut manifest = manifest.clone();
+        if let Some((parent, name)) = kind.suspend_path().and_then(|path| path.rsplit_once('/'))
+            && let Some(Value::Object(fields)) = manifest.pointer_mut(parent)
+            && fields.get(name).is_some_and(Value::is_boolean)
+        {
+            fields.remove(name);
+        }
+        if let Some(Value::Object(spec)) = manifest.get_mut("spec") {
+            spec.retain(|name, value| name != "runPolicy" || *value != json!({}));
+        }
+        manifest.get_mut("spec").map(Value::take)
+    };
+    without_suspend(stored) == without_suspend(new)
 }
 
 /// Whether an allowed update leaves the job's gang unchanged.

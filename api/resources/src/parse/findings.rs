@@ -46,8 +46,24 @@ pub enum WarningKind {
         /// The number of other places that set the variable.
         others: usize,
     },
+    /// The value is invalid and has no effect. A submission with it is refused; a stored object may
+    /// keep it.
+    Unusable {
+        /// The value, as JSON.
+        value: String,
+        /// What to write instead.
+        advice: String,
+    },
     /// Anything else, as a sentence.
     Note(String),
+}
+
+impl Warning {
+    /// Returns the error that this is in a submission, if it is one.
+    pub(crate) fn as_error(&self) -> Option<FieldError> {
+        let WarningKind::Unusable { value, advice } = &self.kind else { return None };
+        Some(FieldError::new(self.path.clone(), Problem::Invalid { value: value.clone() }, advice))
+    }
 }
 
 impl fmt::Display for Warning {
@@ -75,6 +91,9 @@ impl fmt::Display for Warning {
                 "{path}{}: this value is ignored, because Muster sets {name} for this kind of job",
                 more(others)
             ),
+            WarningKind::Unusable { value, advice } => {
+                write!(f, "{path}: {value} cannot be used; {advice}")
+            }
             WarningKind::Note(sentence) => write!(f, "{path}: {sentence}"),
         }
     }
@@ -260,6 +279,12 @@ impl Findings {
 
     pub(crate) fn note(&mut self, path: &FieldPath, sentence: impl Into<String>) {
         self.warn(path, WarningKind::Note(sentence.into()));
+    }
+
+    /// Reports a value that is invalid and has no effect. See [`WarningKind::Unusable`].
+    pub(crate) fn unusable(&mut self, path: &FieldPath, value: &str, advice: impl Into<String>) {
+        let value = Value::from(shorten(value, 80)).to_string();
+        self.warn(path, WarningKind::Unusable { value, advice: advice.into() });
     }
 
     /// Warns about an unknown field. `name` is the last part of the path, and `known` lists the

@@ -1,6 +1,4 @@
 //! KAI's annotations for a fraction of a GPU.
-//!
-//! Unusable ones get warnings instead of errors, because earlier versions accepted them.
 
 use muster_model::annotations::GPU_FRACTION;
 use muster_model::{PodSpec, parse_gpu_share};
@@ -21,10 +19,9 @@ pub(super) fn read(
     }
 
     let fraction = annotations.field(GPU_FRACTION);
-    let Some(share) = parse_gpu_share(fraction.text()?) else {
-        let sentence =
-            "cannot be used, so no GPU is shared; use a number between 0 and 1, such as \"0.5\"";
-        findings.note(fraction.path(), sentence);
+    let text = fraction.text()?;
+    let Some(share) = parse_gpu_share(text) else {
+        findings.unusable(fraction.path(), text, "use a number between 0 and 1, such as \"0.5\"");
         return None;
     };
 

@@ -75,10 +75,9 @@ impl Definition for PriorityClass {
         }
         check_users(class, findings);
         let policy = class.field("preemptionPolicy");
-        if policy.nonempty().is_some_and(|name| !["PreemptLowerPriority", "Never"].contains(&name))
-        {
-            // Earlier versions accepted any text, so this is not an error.
-            findings.note(policy.path(), "has no effect; use PreemptLowerPriority or Never");
+        let known = ["PreemptLowerPriority", "Never"];
+        if let Some(name) = policy.nonempty().filter(|name| !known.contains(name)) {
+            findings.unusable(policy.path(), name, "use PreemptLowerPriority or Never");
         }
         let value = class.field("value");
         match value.int() {

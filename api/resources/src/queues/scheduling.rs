@@ -1,8 +1,7 @@
 //! Translates what a manifest asks of the scheduler, in the dialects of Kubernetes, Kueue, Volcano
 //! and KAI.
 //!
-//! A label or annotation of the job takes precedence over one of its pod templates. Unusable values
-//! get a warning and never an error, because earlier versions ran such manifests.
+//! A label or annotation of the job takes precedence over one of its pod templates.
 
 pub(crate) mod group;
 mod keys;
@@ -93,7 +92,7 @@ fn gates(pod_specs: &[JsonCursor<'_>], findings: &mut Findings) -> Vec<String> {
     for gate in pod_specs.iter().flat_map(|spec| spec.field("schedulingGates").items()) {
         match gate.field("name").nonempty() {
             Some(name) => gates.push(name.to_owned()),
-            None => findings.note(gate.path(), "a gate without a name has no effect"),
+            None => findings.unusable(gate.field("name").path(), "", "give the gate a name"),
         }
     }
     gates.sort_unstable();

@@ -79,7 +79,13 @@ impl Accepted {
                             }
                         }
                         Admission::Job(new) => new.gang,
-                        Admission::Object(_) => job.gang.clone(),
+                        Admission::Object(new) => {
+                            let mut gang = job.gang.clone();
+                            if old.manifest["spec"] != new.manifest["spec"] {
+                                gang.run_policy.suspend = resource.suspends(&new.manifest);
+                            }
+                            gang
+                        }
                     },
                     owner: None,
                 };

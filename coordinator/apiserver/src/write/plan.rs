@@ -137,7 +137,7 @@ impl Planner<'_> {
 
         let managed = managers.take(&mut new);
         mounts::pin(self.state, resource, write.namespace_and_name().0, &mut new, None)?;
-        let mut admission = resource.admit(&new, context)?;
+        let mut admission = resource.admit_submission(&new, context)?;
         self.check_owners(admission.manifest())?;
         let mut warnings = self.warnings(admission.warnings())?;
         warnings.extend(cleared);
@@ -246,7 +246,9 @@ impl Planner<'_> {
         }
 
         super::indexes::check_parallelism(resource, old, &admission)?;
-        if old.is_deleting && matches!(admission, Admission::Job(_)) {
+        let changes_job = matches!(admission, Admission::Job(_))
+            || old.job.is_some() && admission.manifest()["spec"] != old.manifest["spec"];
+        if old.is_deleting && changes_job {
             return Err(Refusal::BeingDeleted { uid: old.uid.clone() });
         }
 

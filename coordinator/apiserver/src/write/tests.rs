@@ -57,7 +57,7 @@ impl Member {
         member.submit(Body::AnnounceMember(AnnounceMember {
             id,
             address,
-            version: "0.2.0".into(),
+            version: env!("CARGO_PKG_VERSION").into(),
         }));
         member
     }
@@ -381,7 +381,7 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
     let without = job(json!({"name": "one"}));
     assert_eq!(warnings(&member, without.clone()), [""; 0]);
     let node = RegisterNode {
-        version: "0.2.0".into(),
+        version: env!("CARGO_PKG_VERSION").into(),
         agent: "a".into(),
         ..RegisterNode::new(
             muster_model::NodeName::new("a").expect("a name"),
@@ -465,9 +465,6 @@ fn a_job_that_was_stored_with_another_spelling_keeps_it_when_it_is_suspended() {
 #[test]
 fn whoever_changes_what_runs_becomes_the_owner() {
     let mut member = Member::new();
-    let id = MemberId(1);
-    let address = "a:1".into();
-    member.submit(Body::AnnounceMember(AnnounceMember { id, address, version: "0.3.0".into() }));
     let mut manifest = job(json!({}));
     manifest["spec"]["runPolicy"] = json!({"suspend": true});
     let mut write = |user: &str, change: Change| {
@@ -553,4 +550,52 @@ fn patches_cannot_nest_an_object_too_deeply_to_be_read_back() {
     let refusal = member.write("kubectl", kind, Change::Patch(patch)).unwrap_err();
     assert!(refusal.to_string().contains("must not be nested"), "{refusal}");
     assert_eq!(member.get(kind)["secrets"][0], nested);
+}
+
+fn runtime(restarts: u32) -> Value {
+    let container = json!({"name": "node", "image": "debian:12", "command": ["true"]});
+    let jobs = json!([{"name": "node", "template": {"spec": {"template": {"spec": {"containers": [container]}}}}}]);
+    let job_set = json!({"failurePolicy": {"maxRestarts": restarts}, "replicatedJobs": jobs});
+    json!({
+        "apiVersion": "trainer.kubeflow.org/v1alpha1", "kind": "ClusterTrainingRuntime",
+        "metadata": {"name": "one"}, "spec": {"template": {"spec": job_set}},
+    })
+}
+
+/// Returns a member with a TrainJob whose runtime has been changed and then deleted, and the job's
+/// gang as it was created.
+fn train_job_without_runtime() -> (Member, muster_model::GangSpec) {
+    const RUNTIME: &str = "ClusterTrainingRuntime";
+    let mut member = Member::new();
+    let job = json!({
+        "apiVersion": "trainer.kubeflow.org/v1alpha1", "kind": "TrainJob",
+        "metadata": {"name": "one"}, "spec": {"runtimeRef": {"name": "one"}},
+    });
+    member.write("kubectl", RUNTIME, Change::Create(runtime(2))).unwrap();
+    member.write("kubectl", "TrainJob", Change::Create(job)).unwrap();
+    let gang = only_gang(&member);
+
+    member.write("kubectl", RUNTIME, Change::Replace(runtime(7))).unwrap();
+    let key = object_key(resource(RUNTIME), "", "one");
+    member.submit(Body::DeleteObject(DeleteObject {
+        key,
+        uid: None,
+        unchanged_since: None,
+        released: false,
+    }));
+    (member, gang)
+}
+
+fn only_gang(member: &Member) -> muster_model::GangSpec {
+    member.state.tables().jobs.iter().next().expect("a job").1.gang.clone()
+}
+
+#[test]
+fn a_job_is_suspended_and_resumed_without_its_runtime() {
+    let (mut member, mut gang) = train_job_without_runtime();
+    for suspend in [json!(true), json!(false), json!(true), Value::Null] {
+        member.write("kubectl", "TrainJob", merge(json!({"spec": {"suspend": suspend}}))).unwrap();
+        gang.run_policy.suspend = suspend == true;
+        assert_eq!(only_gang(&member), gang);
+    }
 }

@@ -422,7 +422,7 @@ fn a_coordinator_that_names_no_pod_and_a_gpu_model_annotation_get_warnings() {
     let valid = warnings(node.clone(), json!({"replicatedJob": "node", "podIndex": 1}));
     assert!(!valid.contains("coordinator"), "{valid}");
     let misspelt = warnings(node.clone(), json!({"replicatedJob": "nodes"}));
-    assert!(misspelt.contains("no coordinator label; name one of data, node"), "{misspelt}");
+    assert!(misspelt.contains("name one of the replicated jobs: data, node"), "{misspelt}");
     let beyond = warnings(node.clone(), json!({"replicatedJob": "node", "podIndex": 2}));
     assert!(beyond.contains("names pod 2 of node, which has 2"), "{beyond}");
 

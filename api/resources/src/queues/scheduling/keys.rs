@@ -134,9 +134,7 @@ pub(crate) fn check(metadata: &JsonCursor<'_>, findings: &mut Findings) {
         for (key, value) in
             metadata.field(map).entries().filter(|(key, _)| is_of_other_scheduler(key))
         {
-            if let Some(problem) = problem(key, place, value.text().unwrap_or_default().trim()) {
-                findings.note(value.path(), problem);
-            }
+            check_key(key, place, &value, findings);
         }
     }
     let labels = BTreeMap::new();
@@ -149,7 +147,8 @@ pub(crate) fn check(metadata: &JsonCursor<'_>, findings: &mut Findings) {
     }
 }
 
-fn problem(key: &str, place: Place, value: &str) -> Option<String> {
+fn check_key(key: &str, place: Place, field: &JsonCursor<'_>, findings: &mut Findings) {
+    let value = field.text().unwrap_or_default().trim();
     let mut known = KEYS.into_iter().filter(|(known, ..)| *known == key).peekable();
     if known.peek().is_none() {
         let advice = if GROUP_KEYS.contains(&key) {
@@ -157,11 +156,11 @@ fn problem(key: &str, place: Place, value: &str) -> Option<String> {
         } else {
             ""
         };
-        return Some(format!("accepted, but not acted on{advice}"));
+        return findings.note(field.path(), format!("accepted, but not acted on{advice}"));
     }
     let Some((.., meaning)) = known.find(|(_, known, _)| *known == place) else {
         let other = if place == Place::Label { "an annotation" } else { "a label" };
-        return Some(format!("has no effect here; it is {other}"));
+        return findings.note(field.path(), format!("has no effect here; it is {other}"));
     };
     let expected = match meaning {
         Meaning::ExecutionLimit if seconds(value).is_none() => {
@@ -174,7 +173,7 @@ fn problem(key: &str, place: Place, value: &str) -> Option<String> {
         Meaning::RequiredTopology | Meaning::PreferredTopology if !is_label_key(value) => {
             "the key of a node label"
         }
-        _ => return None,
+        _ => return,
     };
-    Some(format!("the value cannot be used; use {expected}"))
+    findings.unusable(field.path(), value, format!("use {expected}"));
 }
