@@ -189,6 +189,8 @@ def reset_interpreter(request: Any, imported: set[str], frozen: list[Any]) -> No
         sys.path.insert(sys.path.index(site.getsitepackages()[0]), packages)
         sys.prefix = sys.exec_prefix = layer
         site.PREFIXES[:] = [layer]
+        if os.path.exists(f"{packages}/_muster_fork.py"):
+            __import__("_muster_fork")
     sys.path[:0] = search_path(request)
     sys.executable = request["python"]
     for folder in filter(has_hooks, search_path(request)):

@@ -45,6 +45,8 @@ pub struct Environment {
     /// Whether this call built it.
     pub built_now: bool,
     pub(crate) needs_bytecode: bool,
+    /// Whether its layers make `multiprocessing` fork by default, as in the image.
+    pub(crate) restores_fork: bool,
     lease: Arc<CacheLock>,
 }
 
@@ -76,6 +78,7 @@ impl Environment {
             path,
             key: marker.key,
             pin_key: spec.pin_key(),
+            restores_fork: spec.loses_fork_with(marker.interpreter.minor()),
             python_version: marker.interpreter.version,
             variables: all_variables,
             size: marker.size,

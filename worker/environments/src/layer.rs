@@ -20,6 +20,8 @@ use crate::open_mpi;
 use crate::scripts;
 use crate::version::PythonMinor;
 
+const FORK_BY_DEFAULT: &str = include_str!("../../../python/scripts/fork_by_default.py");
+
 /// A layer. The caller deletes its directory once its processes have exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layer {
@@ -60,6 +62,10 @@ impl Layer {
         let line =
             format!("import site; site.addsitedir({:?})\n", base_packages.display().to_string());
         write(&packages.join("_muster_below.pth"), &line)?;
+        if base.restores_fork {
+            write(&packages.join("_muster_fork.py"), FORK_BY_DEFAULT)?;
+            write(&packages.join("_muster_fork.pth"), "import _muster_fork\n")?;
+        }
 
         // Scripts may source `$VIRTUAL_ENV/bin/activate`. The base environment's script, which is
         // next in `PATH`, would leave the layer.

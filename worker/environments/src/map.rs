@@ -57,6 +57,7 @@ enum Outcome {
 #[derive(Debug, Clone, Default)]
 struct Template {
     python: Option<PythonTemplate>,
+    image_python: Option<PythonTemplate>,
     packages: Vec<Requirement>,
     gpu_packages: Option<Vec<Requirement>>,
     check: Vec<String>,
@@ -128,6 +129,11 @@ impl ImageMap {
         };
         if let Target::Environment(spec) = &mut resolution.target {
             spec.needs_python = request.needs_image;
+            // `muster run` names an image for its default packages, but its programs are written
+            // for the machine's Python.
+            if request.origin == JobOrigin::CommandLine {
+                spec.image_python.take_if(|python| !python.is_exact());
+            }
         }
 
         let without_environment = request
@@ -259,13 +265,16 @@ impl Template {
 
     fn fill(&self, captures: &Captures) -> EnvironmentSpec {
         let fill = |list: &Vec<Requirement>| list.iter().map(|r| r.fill(captures)).collect();
-        EnvironmentSpec {
-            python: self.python.as_ref().and_then(|python| match python {
+        let [python, image_python] =
+            [&self.python, &self.image_python].map(|python| match python.as_ref()? {
                 PythonTemplate::Constraint(constraint) => Some(*constraint),
                 PythonTemplate::Captured(name) => {
                     captures.get(name).and_then(PythonMinor::of).map(PythonConstraint::Exactly)
                 }
-            }),
+            });
+        EnvironmentSpec {
+            python,
+            image_python: python.filter(PythonConstraint::is_exact).or(image_python),
             packages: fill(&self.packages),
             gpu_packages: self.gpu_packages.as_ref().map(fill),
             check: self.check.clone(),

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::requirement::Requirement;
-use crate::version::PythonConstraint;
+use crate::version::{PythonConstraint, PythonMinor};
+
+/// The first Python whose `multiprocessing` does not fork by default.
+const FIRST_WITHOUT_FORK: PythonMinor = PythonMinor { major: 3, minor: 14 };
 
 /// A requested virtual environment. The build also depends on the machine: see `Recipe`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -11,6 +14,8 @@ pub struct EnvironmentSpec {
     /// The requested Python version. `None` uses the machine's `python3`, unless a package is known
     /// to need an older one.
     pub python: Option<PythonConstraint>,
+    /// What is known of the Python in the image. An exact version is preferred if it is installed.
+    pub image_python: Option<PythonConstraint>,
     /// Whether an exact `python` version is mandatory instead of preferred.
     pub needs_python: bool,
     /// The packages to install. pip itself is always there.
@@ -96,6 +101,18 @@ impl EnvironmentSpec {
         packages.sort();
         packages.dedup();
         packages
+    }
+
+    /// Whether the image's `multiprocessing` forks by default, and that of this Python does not.
+    pub(crate) fn loses_fork_with(&self, python: PythonMinor) -> bool {
+        let image_forks = match self.image_python {
+            Some(PythonConstraint::Exactly(own)) => own < FIRST_WITHOUT_FORK,
+            Some(PythonConstraint::Between { below, .. }) => {
+                below.is_some_and(|below| below <= FIRST_WITHOUT_FORK)
+            }
+            None => false,
+        };
+        image_forks && python >= FIRST_WITHOUT_FORK
     }
 
     /// Identifies the environment among those of a job, in the same way on every machine.

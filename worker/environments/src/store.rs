@@ -148,7 +148,18 @@ impl EnvironmentStore {
         let pin = context.history.pins.get(&spec.pin_key());
         let has_run_with = pin.map(|pin| PythonMinor { major: 3, minor: pin.python_minor });
         let python = python_limits::narrow(spec.python, &requirements, has_run_with);
-        let choice = self.python(python.as_ref(), &store_context, &mut reporter)?;
+        // A job that has run keeps its Python.
+        let image_python = spec.image_python.filter(|own| {
+            matches!(*own, PythonConstraint::Exactly(own)
+                if python.is_none_or(|python| python.accepts(own))
+                    && has_run_with.is_none_or(|earlier| earlier == own))
+        });
+        let installed =
+            image_python.map(|own| self.interpreters.choose(Some(&own), &self.machine, cancel));
+        let choice = match installed {
+            Some(Ok(choice)) if choice.notice.is_none() => choice,
+            _ => self.python(python.as_ref(), &store_context, &mut reporter)?,
+        };
         if let Some(PythonConstraint::Exactly(wanted)) = spec.python
             && spec.needs_python
             && wanted != choice.interpreter.minor()

@@ -139,6 +139,11 @@ impl PythonConstraint {
         Some(Self::Between { from, below })
     }
 
+    /// Whether it names one minor version.
+    pub(crate) fn is_exact(&self) -> bool {
+        matches!(self, Self::Exactly(_))
+    }
+
     /// Returns whether a minor version satisfies the constraint.
     pub fn accepts(&self, minor: PythonMinor) -> bool {
         match *self {

@@ -14,8 +14,17 @@ use crate::pattern::ImagePattern;
 use crate::requirement::{self, Requirement};
 use crate::version::PythonConstraint;
 
-const RULE_KEYS: [&str; 8] =
-    ["name", "image", "python", "packages", "gpuPackages", "variables", "check", "host"];
+const RULE_KEYS: [&str; 9] = [
+    "name",
+    "image",
+    "python",
+    "imagePython",
+    "packages",
+    "gpuPackages",
+    "variables",
+    "check",
+    "host",
+];
 
 /// An error from loading an image map.
 #[derive(Debug, Error)]
@@ -147,7 +156,7 @@ impl Reader {
 
         let host = fields.get("host").is_some_and(|node| self.boolean(node, &path_of("host")));
         let outcome = if host {
-            for key in ["python", "packages", "gpuPackages", "check"] {
+            for key in ["python", "imagePython", "packages", "gpuPackages", "check"] {
                 if let Some(node) = fields.get(key) {
                     let problem =
                         "host: true means that no environment is made; remove one of the two";
@@ -185,14 +194,14 @@ impl Reader {
         };
         let default_packages = packages("packages");
         let gpu_packages = packages("gpuPackages");
-        let python = fields
-            .get("python")
-            .and_then(|node| self.python(node, &format!("{path}.python"), &captured));
+        let [python, image_python] = ["python", "imagePython"]
+            .map(|key| self.python(fields.get(key)?, &format!("{path}.{key}"), &captured));
         let check = match fields.get("check") {
             Some(node) => self.modules(node, &format!("{path}.check")),
             None => Vec::new(),
         };
-        Template { python, packages: default_packages.unwrap_or_default(), gpu_packages, check }
+        let packages = default_packages.unwrap_or_default();
+        Template { python, image_python, packages, gpu_packages, check }
     }
 
     fn name(&mut self, node: &YamlNode, path: &str) -> Option<String> {

@@ -221,3 +221,30 @@ fn the_owner_of_a_command_line_reads_about_flags() {
     let error = request(&[(PACKAGES, "a b c")]).unwrap_err();
     assert!(error.describe(JobOrigin::CommandLine).starts_with("--packages: "), "{error}");
 }
+
+#[test]
+fn an_image_keeps_its_start_method_with_a_newer_python() {
+    let newer = PythonMinor::parse("3.14").expect("a version");
+    let restores_fork = |image: &str, origin| {
+        let request = EnvironmentRequest { origin, ..EnvironmentRequest::default() };
+        let target = ImageMap::builtin().resolve(image, &request).expect(image).target;
+        matches!(target, Target::Environment(spec) if spec.loses_fork_with(newer))
+    };
+    for image in ["pytorch/pytorch:latest", "pytorch/pytorch:2.9.1", "python:3.11"] {
+        assert!(restores_fork(image, JobOrigin::Manifest), "{image}");
+    }
+    assert!(!restores_fork("python:3.14", JobOrigin::Manifest));
+    assert!(!restores_fork("pytorch/pytorch:latest", JobOrigin::CommandLine));
+    assert!(restores_fork("pytorch/pytorch:2.9.1", JobOrigin::CommandLine));
+}
+
+#[test]
+fn every_rule_for_an_image_of_others_knows_its_python() {
+    for rule in ImageMap::builtin().rules {
+        let name = rule.name.as_deref().expect("a name");
+        let is_own = name.starts_with("serve-") || ["torchtune", "trl"].contains(&name);
+        if let Target::Environment(spec) = rule.resolve(&Captures::new()).target {
+            assert!(spec.image_python.is_some() || is_own || name == "python", "{name}");
+        }
+    }
+}

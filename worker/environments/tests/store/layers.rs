@@ -162,3 +162,32 @@ fn a_layer_is_made_in_milliseconds_and_takes_next_to_nothing() {
     let (files, bytes) = crate::support::files_below(&layer.path);
     assert!(files < 20 && bytes < 50_000, "{files} files, {bytes} bytes");
 }
+
+#[test]
+#[ignore = "verify: needs a package index, and Python 3.11 and 3.14"]
+fn a_layer_has_the_python_of_its_image_or_else_its_start_method() {
+    const SCRIPT: &str = "import sys; assert 'multiprocessing' not in sys.modules
+import multiprocessing as m
+first = m.get_all_start_methods()[0]
+m.set_start_method('spawn')
+print(sys.version_info.minor, first, m.get_start_method())";
+    let Some(fixture) = TestStore::new() else { return };
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    for (index, (allowed, in_image, expected)) in [
+        (">=3.10", "3.11", "11 fork spawn"),
+        (">=3.14,<3.15", "3.11", "14 fork spawn"),
+        (">=3.14,<3.15", "3.14", "14 forkserver spawn"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let spec = muster_environments::EnvironmentSpec {
+            python: muster_environments::PythonConstraint::parse(allowed),
+            image_python: muster_environments::PythonConstraint::parse(in_image),
+            ..Default::default()
+        };
+        let base = fixture.store.ensure(&spec, &Default::default(), &mut |_| {});
+        let layer = base.expect("an environment").layer(&folder.path().join(index.to_string()));
+        assert_eq!(python(&layer.expect("a layer").path, SCRIPT), expected);
+    }
+}
