@@ -2,6 +2,7 @@
 
 mod as_without_muster;
 mod comparison;
+mod deep_folders;
 mod earlier_runs;
 mod idle;
 mod in_place;

@@ -33,10 +33,10 @@ use crate::parts::PartSender;
 /// The ignore file that applies in addition to `.gitignore`.
 const IGNORE_FILE: &str = ".musterignore";
 /// Names that are never sent, because they are useless elsewhere or are regenerated there.
-const ALWAYS_EXCLUDED: [&str; 5] =
+pub(crate) const ALWAYS_EXCLUDED: [&str; 5] =
     [".git", "__pycache__", ".ipynb_checkpoints", ".pytest_cache", ".mypy_cache"];
 /// The file that marks a Python virtual environment, which works only on its own machine.
-const VENV_MARKER: &str = "pyvenv.cfg";
+pub(crate) const VENV_MARKER: &str = "pyvenv.cfg";
 /// The names of files that usually hold credentials.
 const CREDENTIAL_FILES: [&str; 10] = [
     ".env",
@@ -442,7 +442,11 @@ fn filter(root: &Path, additions: &Additions) -> impl Fn(&DirEntry) -> bool + us
     let Additions { is_home, omits_credentials, .. } = *additions;
     let skipped = additions.withheld.iter().chain(&additions.linked);
     let skipped: HashSet<PathBuf> = skipped.map(|path| root.join(path)).collect();
+    let root = root.to_owned();
     move |entry| {
+        if entry.path().strip_prefix(&root).is_ok_and(muster_disk::is_too_deep) {
+            return false;
+        }
         let is_file = entry.file_type().is_some_and(|kind| kind.is_file());
         let is_secret = omits_credentials && is_file && may_hold_credentials(entry.path());
         !is_secret && !skipped.contains(entry.path()) && !is_always_excluded(entry, is_home)
@@ -467,7 +471,7 @@ fn walk_tracked_with(
     builder.build()
 }
 
-fn may_hold_credentials(path: &Path) -> bool {
+pub(crate) fn may_hold_credentials(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let is_template = [".example", ".sample", ".template"].iter().any(|end| name.ends_with(end));
     CREDENTIAL_FILES.contains(&name)

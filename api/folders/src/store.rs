@@ -69,7 +69,9 @@ impl Store {
 
     pub(crate) fn lock(&self) -> Result<File, Error> {
         let path = self.root.join("lock");
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path);
+        // NFS grants a shared lock only to a reader, and an exclusive one only to a writer.
+        let file =
+            OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         file.map_err(Error::io(&path))
     }
 
@@ -247,14 +249,8 @@ impl Store {
 
 /// All files below a directory, with their sizes.
 pub(crate) fn files_below(directory: &Path) -> Vec<(PathBuf, u64)> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => files.extend(files_below(&entry.path())),
-            Ok(metadata) => files.push((entry.path(), metadata.len())),
-            // Another process has just deleted the entry.
-            Err(_) => {}
-        }
-    }
-    files
+    // With the slash, the directory may be a link to another disk.
+    let files =
+        muster_disk::walk(&directory.join("")).flatten().filter(|entry| !entry.metadata.is_dir());
+    files.map(|entry| (entry.path, entry.metadata.len())).collect()
 }

@@ -22,7 +22,7 @@ use tokio::task::JoinError;
 use tonic::Status;
 
 pub(crate) use files::{Attributes, Missed, read_file, write_file};
-pub use receive::{Overlap, STALL_TIMEOUT, Staging, Summary, remove};
+pub use receive::{Overlap, STALL_TIMEOUT, Staging, Summary};
 pub use send::{Sender, open_file, send};
 
 /// Each level of a tree takes a file descriptor while it is copied.

@@ -162,7 +162,7 @@ fn remove_while_open(directory: &JobDirectory) -> io::Result<()> {
             }
         }
     }
-    fs::remove_dir_all(&directory.path)
+    muster_disk::remove_tree(&directory.path)
 }
 
 fn remove_recreated(data: &Path) -> io::Result<()> {

@@ -12,11 +12,14 @@ mod pool;
 mod private;
 mod proc;
 mod read;
+mod remove;
+mod rename;
 mod report;
 mod reserved;
 mod space;
 mod times;
 mod trash;
+mod walk;
 
 pub use atomic::{Durability, write_atomic, write_atomic_private, write_atomic_readable};
 pub use cache::{Cache, Entry, assign_shared_sizes};
@@ -30,8 +33,11 @@ pub use read::{
     entries, metadata_optional, optional, parse_optional, read_optional, read_text_optional,
     unreadable,
 };
+pub use remove::remove_tree;
+pub use rename::{rename_new, try_exchange};
 pub use report::{BudgetUsage, CacheUsage};
 pub use reserved::{remove_reserved, write_reserved};
 pub use space::{FileSystem, Usage, bytes_in, human_size, sync_file_system, usage};
 pub use times::{Touch, is_stored_time};
 pub use trash::{Discarded, Trash};
+pub use walk::{Walk, WalkEntry, is_too_deep, too_deep, walk};

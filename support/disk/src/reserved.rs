@@ -8,9 +8,8 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-
 use crate::atomic::{Durability, sync_parent, write_atomic_private};
+use crate::rename::try_exchange;
 
 /// One block of most file systems, which even the shortest file occupies.
 const SPARE_BYTES: usize = 4096;
@@ -67,10 +66,8 @@ fn write_through_spare(path: &Path, contents: &[u8]) -> io::Result<()> {
     file.set_len(contents.len() as u64)?;
     file.sync_all()?;
 
-    if exists {
-        // The old file becomes the next spare.
-        renameat_with(CWD, &spare, CWD, path, RenameFlags::EXCHANGE)?;
-    } else {
+    // After an exchange, the old file is the next spare.
+    if !exists || !try_exchange(&spare, path)? {
         fs::rename(&spare, path)?;
     }
     sync_parent(path)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{statvfs, syncfs};
 
-use crate::read::{entries, metadata_optional};
+use crate::{WalkEntry, metadata_optional, walk};
 
 /// The limit for the bytes that [`FileSystem::spare`] leaves free.
 const MAX_RESERVED_BYTES: u64 = 2 << 30;
@@ -58,14 +58,13 @@ pub struct Usage {
 
 impl Usage {
     /// Unreadable entries count as zero, because a directory may change during the walk.
-    pub fn of(mut paths: Vec<PathBuf>) -> Self {
+    pub fn of(paths: Vec<PathBuf>) -> Self {
         let mut usage = Self::default();
-        while let Some(path) = paths.pop() {
-            let Ok(found) = fs::symlink_metadata(&path) else { continue };
+        for entry in paths.into_iter().flat_map(|path| walk(&path)).flatten() {
+            let found = entry.metadata;
             let bytes = found.blocks() * 512;
-            if found.is_dir() {
-                paths.extend(readable_paths(&path));
-            } else if found.nlink() > 1
+            if !found.is_dir()
+                && found.nlink() > 1
                 && usage.linked.insert((found.dev(), found.ino()), bytes).is_some()
             {
                 continue;
@@ -95,17 +94,11 @@ pub fn usage(directory: &Path) -> u64 {
 /// # Errors
 /// A part of it cannot be read.
 pub fn bytes_in(path: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    let mut pending = vec![path.to_owned()];
-    while let Some(path) = pending.pop() {
-        let Some(metadata) = metadata_optional(&path)? else { continue };
-        if metadata.is_file() {
-            bytes += metadata.len();
-        } else if metadata.is_dir() {
-            pending.extend(entries(&path)?.iter().map(fs::DirEntry::path));
-        }
+    if metadata_optional(path)?.is_none() {
+        return Ok(0);
     }
-    Ok(bytes)
+    let length = |it: WalkEntry| if it.metadata.is_file() { it.metadata.len() } else { 0 };
+    walk(path).map(|entry| entry.map(length)).sum()
 }
 
 /// Flushes the whole file system that holds `directory`, which is much cheaper than flushing

@@ -6,7 +6,6 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
@@ -76,9 +75,7 @@ impl Discarded {
     /// Deletes it. On failure this logs a warning, and [`Trash::leftovers`] returns it for another
     /// attempt.
     pub fn delete(self) {
-        if let Err(error) = remove(&self.path)
-            && error.kind() != ErrorKind::NotFound
-        {
+        if let Err(error) = crate::remove_tree(&self.path) {
             tracing::warn!(%error, path = %self.path.display(), "cannot empty the trash");
         }
     }
@@ -101,33 +98,10 @@ fn is_directory(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }
 
-fn remove(path: &Path) -> io::Result<()> {
-    if !is_directory(path) {
-        return fs::remove_file(path);
-    }
-    match fs::remove_dir_all(path) {
-        // Images contain directories that even their owner cannot write.
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            make_writable(path)?;
-            fs::remove_dir_all(path)
-        }
-        result => result,
-    }
-}
-
-fn make_writable(directory: &Path) -> io::Result<()> {
-    fs::set_permissions(directory, fs::Permissions::from_mode(0o700))?;
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            make_writable(&entry.path())?;
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]

@@ -99,32 +99,29 @@ impl Installer {
         self.stop()?;
         let publish = || -> io::Result<()> {
             let _ = fs::remove_file(self.folder.join(MARKER_FILE));
-            fs::remove_dir_all(self.folder.join(SCRATCH_FOLDER))?;
-            remove_hazards(&File::open(&self.folder)?, &self.folder, Path::new(""), python)?;
+            muster_disk::remove_tree(&self.folder.join(SCRATCH_FOLDER))?;
+            remove_hazards(&self.folder, python)?;
             ownership::publish(&self.folder)
         };
         publish().map_err(Error::io("take over", &self.folder))
     }
 }
 
-/// Removes special files and the links that leave `folder`, below its subdirectory `inner`. The
-/// links to Python are recreated.
-fn remove_hazards(root: &File, folder: &Path, inner: &Path, python: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder.join(inner))? {
-        let entry = entry?;
-        let kind = entry.file_type()?;
-        let relative = inner.join(entry.file_name());
+/// Removes special files and the links that leave `folder`. The links to Python are recreated.
+fn remove_hazards(folder: &Path, python: &Path) -> io::Result<()> {
+    let root = File::open(folder)?;
+    for entry in muster_disk::walk(folder) {
+        let muster_disk::WalkEntry { path, relative, metadata } = entry?;
         let stays_inside = || {
             let flags = OFlags::PATH | OFlags::CLOEXEC;
             let resolve = ResolveFlags::BENEATH;
-            openat2(root, &relative, flags, Mode::empty(), resolve).is_ok()
+            openat2(&root, &relative, flags, Mode::empty(), resolve).is_ok()
         };
-        if kind.is_dir() {
-            remove_hazards(root, folder, &relative, python)?;
-        } else if !(kind.is_file() || kind.is_symlink() && stays_inside()) {
-            fs::remove_file(entry.path())?;
-            if inner == Path::new("bin") && entry.file_name().as_bytes().starts_with(b"python") {
-                symlink(python, entry.path())?;
+        if !(metadata.is_dir() || metadata.is_file() || metadata.is_symlink() && stays_inside()) {
+            fs::remove_file(&path)?;
+            let is_python = path.file_name().is_some_and(|it| it.as_bytes().starts_with(b"python"));
+            if is_python && relative.parent() == Some(Path::new("bin")) {
+                symlink(python, path)?;
             }
         }
     }
@@ -163,8 +160,7 @@ mod tests {
             symlink(target, path(link)).unwrap();
         }
 
-        let root = File::open(folder.path()).unwrap();
-        remove_hazards(&root, folder.path(), Path::new(""), Path::new("/bin/sh")).unwrap();
+        remove_hazards(folder.path(), Path::new("/bin/sh")).unwrap();
 
         let target = |name: &str| fs::read_link(path(name)).ok();
         assert_eq!(target("lib64"), Some("lib".into()));

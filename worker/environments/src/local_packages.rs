@@ -9,7 +9,7 @@
 //! Nothing is built or downloaded, so this adds little to the start of a replica.
 
 use std::fs::{self, Permissions};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -41,19 +41,16 @@ fn copy_tree(
     to: &Path,
     copy: &dyn Fn(&Path, &Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    let entries = match fs::read_dir(from) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    fs::create_dir_all(to)?;
-    for entry in entries {
+    if muster_disk::metadata_optional(from)?.is_none() {
+        return Ok(());
+    }
+    for entry in muster_disk::walk(from) {
         let entry = entry?;
-        let kind = entry.file_type()?;
-        let target = to.join(entry.file_name());
-        if kind.is_dir() {
-            copy_tree(&entry.path(), &target, copy)?;
-        } else if kind.is_file() && target.symlink_metadata().is_err() {
-            copy(&entry.path(), &target)?;
+        let target = entry.under(to);
+        if entry.metadata.is_dir() {
+            fs::create_dir_all(target)?;
+        } else if entry.metadata.is_file() && target.symlink_metadata().is_err() {
+            copy(&entry.path, &target)?;
         }
     }
     Ok(())

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write as _};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
@@ -219,7 +219,7 @@ impl Unpacker {
         // The cached directory may have been reached through the entry that is being removed.
         self.cached_folder = None;
         if is_directory {
-            fs::remove_dir_all(self.path_of(destination))?;
+            muster_disk::remove_tree(&self.path_of(destination))?;
             self.unpacked.implied.retain(|path| !path.starts_with(&destination.path));
             self.directories.retain(|(path, ..)| !path.starts_with(&destination.path));
         } else {

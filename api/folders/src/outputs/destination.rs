@@ -60,7 +60,7 @@ impl StagingDirectory {
             }
             let age = entry.metadata().ok().and_then(|found| found.modified().ok()?.elapsed().ok());
             if age > Some(ABANDONED_AFTER) {
-                let _ = fs::remove_dir_all(entry.path());
+                let _ = muster_disk::remove_tree(&entry.path());
             }
         }
         TempDir::with_prefix_in(PREFIX, parent).map(Self).map_err(with_path(parent))
@@ -142,22 +142,22 @@ fn move_entry(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
-    let found = fs::symlink_metadata(from)?;
-    if found.is_symlink() {
-        symlink(fs::read_link(from)?, to)?;
-        return mark_downloaded_link(to);
-    }
-    if found.is_file() {
-        fs::copy(from, to)?;
-        return File::open(to)?.touch(found.modified()?);
-    }
-
-    fs::create_dir(to)?;
-    for entry in fs::read_dir(from)? {
+    let mut directories = Vec::new();
+    for entry in muster_disk::walk(from) {
         let entry = entry?;
-        copy_entry(&entry.path(), &to.join(entry.file_name()))?;
+        let target = entry.under(to);
+        if entry.metadata.is_symlink() {
+            symlink(fs::read_link(&entry.path)?, &target)?;
+            mark_downloaded_link(&target)?;
+        } else if entry.metadata.is_file() {
+            fs::copy(&entry.path, &target)?;
+            File::open(&target)?.touch(entry.metadata.modified()?)?;
+        } else {
+            fs::create_dir(&target)?;
+            directories.push((target, entry.metadata.permissions()));
+        }
     }
-    fs::set_permissions(to, found.permissions())
+    directories.into_iter().rev().try_for_each(|(path, mode)| fs::set_permissions(path, mode))
 }
 
 /// Whether the way to an existing path leads through a link that a download has brought.

@@ -304,7 +304,7 @@ impl JobNodes {
                 if is_top && record.generation == 0 {
                     continue;
                 }
-                let reason = "the job may not list this directory".to_owned();
+                let reason = "the job may not list this directory, or it is too deep".to_owned();
                 gaps.push(node.file_gap(&shown(path.as_deref(), location), reason));
             }
             listings.push(answer.listing);

@@ -44,7 +44,7 @@ pub struct Found {
     pub(super) is_from_job: bool,
     /// The permission bits, as in chmod.
     pub mode: u32,
-    /// Whether it is a directory that the job may not list.
+    /// Whether it is a directory that the job may not list, or that is too deep to be entered.
     pub is_closed: bool,
     /// The highest class of its directories, and of itself if it is one.
     pub class: Class,
@@ -92,7 +92,12 @@ impl Scan<'_> {
                     skipped.insert(path);
                     continue;
                 }
-                match names_in(&absolute) {
+                let names = if muster_disk::is_too_deep(&path) {
+                    Err(ErrorKind::PermissionDenied.into())
+                } else {
+                    names_in(&absolute)
+                };
+                match names {
                     Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                         is_closed = true;
                         skipped.insert(path.clone());

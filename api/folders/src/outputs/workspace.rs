@@ -115,11 +115,7 @@ impl Workspace {
         {
             return Err(refused());
         }
-        match fs::remove_file(&target) {
-            Err(error) if error.kind() == ErrorKind::IsADirectory => fs::remove_dir_all(&target),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        muster_disk::remove_tree(&target)
     }
 
     /// Reads a path as a listing shows it. An entry of a copy wins over the name of an area. In the

@@ -86,6 +86,9 @@ impl Walk<'_> {
     fn visit_entries(&mut self, path: &Path) -> Result<(), Error> {
         let directory = self.root.join(path);
         let failed = Error::file(&directory);
+        if muster_disk::is_too_deep(path) {
+            return Err(Error::file(self.root)(muster_disk::too_deep(path)));
+        }
         let metadata = fs::metadata(&directory).map_err(&failed)?;
         let identity = (metadata.dev(), metadata.ino());
         if self.parents.contains(&identity) {

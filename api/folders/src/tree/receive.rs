@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead as _, ErrorKind, Write as _};
-use std::os::fd::{AsFd, AsRawFd as _};
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
@@ -75,7 +75,7 @@ impl Staging {
         let prefix = format!(".{}.partial-", name.display());
         for entry in fs::read_dir(parent).map_err(Error::io(parent))?.flatten() {
             if entry.file_name().as_bytes().starts_with(prefix.as_bytes()) {
-                let _ = remove(&entry.path());
+                let _ = muster_disk::remove_tree(&entry.path());
             }
         }
 
@@ -150,50 +150,8 @@ impl Staging {
 impl Drop for Staging {
     fn drop(&mut self) {
         // Nothing is left here after a commit.
-        let _ = remove(&self.path);
+        let _ = muster_disk::remove_tree(&self.path);
     }
-}
-
-/// Deletes a tree, also if it has read-only or unreadable directories. Follows no link.
-///
-/// # Errors
-/// If an entry cannot be deleted.
-pub fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            make_writable(&unlock_directory(CWD, path.as_os_str())?, 0)?;
-            fs::remove_dir_all(path)
-        }
-        removed => removed,
-    }
-}
-
-fn make_writable(directory: &File, depth: usize) -> io::Result<()> {
-    if depth > MAX_DEPTH {
-        // The deletion reports what it cannot delete.
-        return Ok(());
-    }
-    for entry in rustix::fs::Dir::read_from(directory)? {
-        let entry = entry?;
-        let name = OsStr::from_bytes(entry.file_name().to_bytes());
-        if name != "."
-            && name != ".."
-            && let Ok(child) = unlock_directory(directory, name)
-        {
-            make_writable(&child, depth + 1)?;
-        }
-    }
-    Ok(())
-}
-
-/// Gives a directory's owner all rights to it, and opens it.
-fn unlock_directory(parent: impl AsFd, name: &OsStr) -> io::Result<File> {
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let directory = rustix::fs::openat(parent, name, flags, Mode::empty())?;
-    let path = format!("/proc/self/fd/{}", directory.as_raw_fd());
-    fs::set_permissions(path, Permissions::from_mode(0o700))?;
-    open_directory(directory, OsStr::new("."))
 }
 
 /// Returns the data of a stream, followed by an error unless it ends with their digest.

@@ -57,8 +57,8 @@ async fn a_copy_has_the_same_files_links_modes_and_times() {
     assert_eq!(describe(&target), describe(from));
     let outward_link = Some(("outside".into(), "/etc".into()));
     assert_eq!(summary, Summary { files: 601, bytes: 700_000 + 599 * 300, outward_link });
-    remove(&target).unwrap();
-    remove(&from.join("read-only")).unwrap();
+    muster_disk::remove_tree(&target).unwrap();
+    muster_disk::remove_tree(&from.join("read-only")).unwrap();
     assert_eq!(fs::read_dir(to.path()).unwrap().count(), 0);
 }
 

@@ -126,7 +126,7 @@ pub(super) fn sweep(claims: &Path, copies: &Path, sweep: &ArtifactSweep) -> Vec<
 fn remove_steps(run: &Directory, kept: &BTreeSet<&String>) {
     for (name, task) in run.subdirectories() {
         for (step, _) in task.subdirectories().filter(|(step, _)| !kept.contains(step)) {
-            if let Err(error) = muster_folders::tree::remove(&task.path().join(&step)) {
+            if let Err(error) = muster_disk::remove_tree(&task.path().join(&step)) {
                 warn!(task = name, step, %error, "cannot delete artifacts");
             }
         }

@@ -84,7 +84,11 @@ fn take_over(data: &Path) -> io::Result<()> {
     for entry in fs::read_dir(data)? {
         let path = entry?.path();
         // Root unpacks images differently, so they are pulled again.
-        if path.ends_with("images") { fs::remove_dir_all(&path)? } else { ownership::take(&path)? }
+        if path.ends_with("images") {
+            muster_disk::remove_tree(&path)?
+        } else {
+            ownership::take(&path)?
+        }
     }
     // This comes last, so that an interrupted takeover is repeated.
     lchown(data, Some(0), Some(0))

@@ -299,7 +299,7 @@ impl StepFolders {
         let torn = files.clone();
         let prepare = move || {
             muster_disk::create_private_dir(&parent)?;
-            tree::remove(&torn)
+            muster_disk::remove_tree(&torn)
         };
         spawn_blocking(prepare).await.map_err(io::Error::from)??;
 

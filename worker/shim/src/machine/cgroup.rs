@@ -230,11 +230,9 @@ fn children(dir: &Path) -> Vec<PathBuf> {
 /// Returns all directories below `dir`, innermost first. Programs may create groups below their
 /// own.
 fn descendants(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for child in children(dir) {
-        found.extend(descendants(&child));
-        found.push(child);
-    }
+    let groups = muster_disk::walk(dir).flatten().skip(1).filter(|entry| entry.metadata.is_dir());
+    let mut found = Vec::from_iter(groups.map(|group| group.path));
+    found.reverse();
     found
 }
 

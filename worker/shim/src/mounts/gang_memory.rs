@@ -113,7 +113,7 @@ fn remove_unused() {
             && directory.try_lock().is_ok()
             && is_at(&directory, &entry.path()).unwrap_or(false)
         {
-            let _ = fs::remove_dir_all(entry.path());
+            let _ = muster_disk::remove_tree(&entry.path());
         }
     }
 }

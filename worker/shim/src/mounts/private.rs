@@ -82,39 +82,32 @@ pub(super) fn overlay(lower: &[&Path], upper: &Path, scratch: &Path) -> io::Resu
 
 /// Copies a file or directory into the new directory `scratch`, and returns the copy's path.
 pub(super) fn copy(source: &Path, scratch: &Path) -> io::Result<PathBuf> {
-    let mut remaining = MAX_COPY_BYTES;
-    count(source, &mut remaining)?;
+    let mut bytes = 0_u64;
+    for entry in muster_disk::walk(source) {
+        bytes = bytes.saturating_add(entry?.metadata.len().max(4096));
+        if bytes > MAX_COPY_BYTES {
+            let limit = MAX_COPY_BYTES >> 30;
+            return Err(io::Error::other(format!("it is too large to copy (over {limit} GiB)")));
+        }
+    }
     fs::create_dir_all(scratch)?;
     let target = scratch.join("copy");
     copy_tree(source, &target)?;
     Ok(target)
 }
 
-/// Subtracts the size of a tree from `remaining`, and fails as soon as that is used up.
-fn count(path: &Path, remaining: &mut u64) -> io::Result<()> {
-    let metadata = fs::symlink_metadata(path)?;
-    *remaining = remaining.checked_sub(metadata.len().max(4096)).ok_or_else(|| {
-        io::Error::other(format!("it is too large to copy (over {} GiB)", MAX_COPY_BYTES >> 30))
-    })?;
-    if metadata.is_dir() {
-        fs::read_dir(path)?.try_for_each(|entry| count(&entry?.path(), remaining))?;
-    }
-    Ok(())
-}
-
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    let kind = fs::symlink_metadata(from)?.file_type();
-    if kind.is_dir() {
-        fs::create_dir(to)?;
-        fs::set_permissions(to, Permissions::from_mode(0o777))?;
-        for entry in fs::read_dir(from)? {
-            let entry = entry?;
-            copy_tree(&entry.path(), &to.join(entry.file_name()))?;
+    for entry in muster_disk::walk(from) {
+        let entry = entry?;
+        let target = entry.under(to);
+        if entry.metadata.is_dir() {
+            fs::create_dir(&target)?;
+            fs::set_permissions(target, Permissions::from_mode(0o777))?;
+        } else if entry.metadata.is_symlink() {
+            symlink(fs::read_link(entry.path)?, target)?;
+        } else if entry.metadata.is_file() {
+            fs::copy(entry.path, target)?;
         }
-    } else if kind.is_symlink() {
-        symlink(fs::read_link(from)?, to)?;
-    } else if kind.is_file() {
-        fs::copy(from, to)?;
     }
     Ok(())
 }

@@ -1,6 +1,5 @@
 //! Terminates the replica, from the first process exit to the exit status on disk.
 
-use std::fs;
 use std::time::Instant;
 
 use muster_model::{Exit, ExitStatus, Millis};
@@ -315,7 +314,7 @@ impl Supervisor {
         // every agent that connects.
         if written.is_err() {
             // The replica's own files may have filled the disk.
-            let _ = fs::remove_dir_all(self.directory.join(MOUNTS_DIR));
+            let _ = muster_disk::remove_tree(&self.directory.join(MOUNTS_DIR));
         }
 
         // A failed disk must not delay the machine's shutdown.

@@ -72,7 +72,7 @@ pub(super) fn delete(
     let folder = folder_of(root, checkpoint);
     let link = root.join("latest");
     read_manifests(&folder, checkpoint)?;
-    let mut result = fs::remove_dir_all(&folder);
+    let mut result = muster_disk::remove_tree(&folder);
     // The link under the staging name is absent on file systems without links.
     let _ = fs::remove_file(staging_of(root, checkpoint));
     if fs::read_link(&link).is_ok_and(|to| to == Path::new(&checkpoint.name)) {

@@ -20,7 +20,15 @@ pub(super) fn pack(source: &Path, present: &Present, output: impl Write) -> io::
     let source = fs::canonicalize(source).map_err(with_path(source))?;
     let mut archive = Builder::new(output);
     let mut copied = Copied::default();
-    let unchanged = append(&mut archive, &source, Path::new(TOP), present, &mut copied)?;
+    let mut unchanged = 0;
+    for entry in muster_disk::walk(&source) {
+        let entry = entry?;
+        if entry.metadata.is_file() && present.has(&entry.relative, &entry.path, &entry.metadata) {
+            unchanged += 1;
+        } else {
+            append(&mut archive, &entry, &mut copied)?;
+        }
+    }
     if unchanged > 0 {
         print_message(format!("the destination has {} already", counted(unchanged, "file")));
     }
@@ -34,37 +42,26 @@ pub(super) fn pack(source: &Path, present: &Present, output: impl Write) -> io::
     Ok(copied)
 }
 
-/// Returns the number of files that were left out.
 fn append(
     archive: &mut Builder<impl Write>,
-    path: &Path,
-    name: &Path,
-    present: &Present,
+    entry: &muster_disk::WalkEntry,
     copied: &mut Copied,
-) -> io::Result<usize> {
-    let mut unchanged = 0;
-    let metadata = fs::symlink_metadata(path).map_err(with_path(path))?;
+) -> io::Result<()> {
+    let muster_disk::WalkEntry { path, metadata, .. } = entry;
+    let name = &entry.under(Path::new(TOP));
     if metadata.is_dir() {
-        archive.append_data(&mut header(EntryType::Directory, &metadata), name, io::empty())?;
-        for entry in fs::read_dir(path).map_err(with_path(path))? {
-            let entry = entry.map_err(with_path(path))?.file_name();
-            unchanged += append(archive, &path.join(&entry), &name.join(&entry), present, copied)?;
-        }
+        archive.append_data(&mut header(EntryType::Directory, metadata), name, io::empty())?;
     } else if metadata.is_symlink() {
         let target = fs::read_link(path).map_err(with_path(path))?;
-        archive.append_link(&mut header(EntryType::Symlink, &metadata), name, target)?;
+        archive.append_link(&mut header(EntryType::Symlink, metadata), name, target)?;
         copied.files += 1;
-    } else if metadata.is_file()
-        && present.has(name.strip_prefix(TOP).unwrap_or(name), path, &metadata)
-    {
-        unchanged += 1;
     } else if metadata.is_file() {
         copied.bytes += append_file(archive, path, name).map_err(with_path(path))?;
         copied.files += 1;
     } else {
         print_message(format!("warning: {} is a socket, pipe or device; skipped", path.display()));
     }
-    Ok(unchanged)
+    Ok(())
 }
 
 /// Returns the size of the file.

@@ -86,7 +86,12 @@ pub(super) fn stage(directory: &Path, clone: &Path) -> Result<BTreeMap<PathBuf, 
     }
     fs::create_dir_all(clone.join(".git/info"))?;
     fs::write(clone.join(".git/info/exclude"), EXCLUDED)?;
-    collect(clone, Path::new(".git"), &mut files)?;
+    for entry in muster_disk::walk(&clone.join(".git")) {
+        let entry = entry?;
+        if !entry.metadata.is_dir() {
+            files.insert(entry.under(Path::new(".git")), entry.path);
+        }
+    }
     Ok(files)
 }
 
@@ -100,18 +105,6 @@ fn withdrawn_file(directory: &Path, listing: &str) -> Result<Option<String>, Err
     let found =
         untracked.find(|path| has_secret_name(Path::new(path)) || directory.join(path).is_file());
     Ok(found.map(str::to_owned))
-}
-
-fn collect(root: &Path, folder: &Path, files: &mut BTreeMap<PathBuf, PathBuf>) -> io::Result<()> {
-    for entry in muster_disk::entries(&root.join(folder))? {
-        let path = folder.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            collect(root, &path, files)?;
-        } else {
-            files.insert(path, entry.path());
-        }
-    }
-    Ok(())
 }
 
 fn git(directory: &Path, arguments: &[&str]) -> Result<String, Error> {

@@ -3,8 +3,8 @@
 //! Commands find a run only through the summaries, so it is removed from those, together with its
 //! logs and the copies of its outputs. Its record and its code go with the job's last run.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use muster_model::ErrorCode;
 use muster_slurm::{JobDirectory, JobState, Queue};
@@ -86,7 +86,7 @@ fn remove(found: &Found) -> io::Result<()> {
 
 fn remove_files(directory: &JobDirectory, uid: &str) -> io::Result<()> {
     let copies = directory.path.join(COPIES_FOLDER).join(uid);
-    muster_disk::optional(&copies, fs::remove_dir_all(&copies))?;
+    muster_disk::remove_tree(&copies)?;
     for node in directory.existing_nodes()? {
         for folder in FOLDERS_OF_RUNS {
             let runs = muster_disk::entries(&node.join(AGENT_DIRECTORY).join(folder))?;
@@ -99,7 +99,7 @@ fn remove_files(directory: &JobDirectory, uid: &str) -> io::Result<()> {
 }
 
 fn remove_tree(path: &Path) -> io::Result<()> {
-    fs::remove_dir_all(path).map_err(|error| {
+    muster_disk::remove_tree(path).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot delete {}: {error}", path.display()))
     })
 }

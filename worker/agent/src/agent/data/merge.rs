@@ -23,7 +23,6 @@ use parking_lot::Mutex;
 use rustix::fs::CWD;
 use tokio::task::spawn_blocking;
 
-use super::transfer::rename_new;
 use super::{DataTree, NodeData, checked, open_directory, path_in};
 use crate::agent::blobs::other_agent;
 use crate::agent::trees::{TreeName, fetch_tree};
@@ -111,7 +110,7 @@ impl NodeData {
             let fetched =
                 fetch_tree(&sources, &name, &arrival.join(claim), Durability::Synced).await;
             if let Err(source) = fetched {
-                let _ = spawn_blocking(move || tree::remove(&arrival)).await;
+                let _ = spawn_blocking(move || muster_disk::remove_tree(&arrival)).await;
                 return Err(MergeError::Transfer { node: node.clone(), source });
             }
 
@@ -121,7 +120,7 @@ impl NodeData {
             let place = move || {
                 merge_entry(&open_directory(CWD, &arrival)?, &parent, claim.as_ref(), replaces, 0)?;
                 // What cannot be deleted now goes to the trash later.
-                let _ = tree::remove(&arrival);
+                let _ = muster_disk::remove_tree(&arrival);
                 io::Result::Ok(rustix::fs::syncfs(&parent)?)
             };
             spawn_blocking(place).await.map_err(io::Error::other)??;
@@ -144,7 +143,7 @@ fn merge_entry(
 ) -> io::Result<()> {
     let source = path_in(from, "").join(name);
     let target = path_in(to, "").join(name);
-    match rename_new(&source, &target) {
+    match muster_disk::rename_new(&source, &target) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
         renamed => return renamed,
     }

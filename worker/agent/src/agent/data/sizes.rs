@@ -172,12 +172,10 @@ impl NodeData {
 
 /// Returns what a job's folder occupies. The jobs that link to a file of a base divide its size.
 fn share_of(directory: &Path) -> u64 {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let sizes = entries.filter_map(|entry| {
-        let metadata = entry.metadata().ok()?;
-        let own = metadata.blocks() * 512;
-        let jobs = metadata.nlink().saturating_sub(1).max(1);
-        Some(if metadata.is_dir() { own + share_of(&entry.path()) } else { own / jobs })
+    let sizes = muster_disk::walk(directory).flatten().skip(1).map(|entry| {
+        let own = entry.metadata.blocks() * 512;
+        let jobs = entry.metadata.nlink().saturating_sub(1).max(1);
+        if entry.metadata.is_dir() { own } else { own / jobs }
     });
     sizes.sum()
 }

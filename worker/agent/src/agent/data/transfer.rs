@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use muster_blobs::{BlobRequest, Chunks, Source};
-use muster_disk::Durability;
+use muster_disk::{Durability, rename_new};
 use muster_folders::tree::{self, Sender};
 use muster_model::annotations::SHARED_CLAIMS;
 use muster_model::data::DataKind;
@@ -26,7 +26,7 @@ use muster_privileges::Account;
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use parking_lot::Mutex;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::CWD;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio_stream::StreamExt as _;
@@ -204,7 +204,7 @@ impl NodeData {
                 self.sizes.forget(&parent.join(&tree.name));
             }
             // What cannot be deleted now goes to the trash later.
-            let _ = tree::remove(&arrival);
+            let _ = muster_disk::remove_tree(&arrival);
             placed
         };
         spawn_blocking(finish).await.map_err(io::Error::other)?
@@ -221,8 +221,7 @@ impl NodeData {
         if matches!(kind, DataKind::Outputs | DataKind::Logs) {
             // Whatever has that name may be a link, or the job's own file.
             let copy = path_in(&directory, ACCOUNT_FILE);
-            let removed = fs::remove_file(&copy).or_else(|_| fs::remove_dir_all(&copy));
-            muster_disk::optional(&copy, removed)?;
+            muster_disk::remove_tree(&copy)?;
             if account.exists() {
                 let mut copy =
                     File::options().write(true).create_new(true).mode(0o600).open(copy)?;
@@ -416,10 +415,6 @@ fn nest(files: &Path, directory: &File, node: &str) -> io::Result<()> {
         }
     }
     Err(ErrorKind::DirectoryNotEmpty.into())
-}
-
-pub(super) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
-    Ok(renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?)
 }
 
 impl From<wire::DataName> for DataTree {

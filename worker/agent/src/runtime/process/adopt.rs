@@ -328,7 +328,7 @@ fn adopt_live(
 }
 
 fn remove_incomplete(path: &Path) {
-    if let Err(error) = sweep::remove_directory(path) {
+    if let Err(error) = muster_disk::remove_tree(path) {
         warn!(directory = %path.display(), %error, "cannot remove an unfinished preparation");
     }
 }

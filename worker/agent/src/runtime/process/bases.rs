@@ -33,7 +33,6 @@ use self::record::{Layout, Paths, Record};
 use super::directory::DataDirectory;
 use super::folder::NAME_FILE;
 use super::shared::Shared;
-use super::sweep;
 
 const SETTLER: TaskKind = TaskKind { name: "bases", on_stop: OnStop::Wait, on_end: OnEnd::Log };
 
@@ -199,7 +198,7 @@ fn flatten(paths: &Paths, name: &Path, base: &Path) -> io::Result<()> {
     overlay::unmount(&paths.copy)?;
     paths.write(name, Layout::Linked(base.to_owned()))?;
     base::remove_whiteouts(&paths.copy)?;
-    sweep::remove_directory(&paths.work)
+    muster_disk::remove_tree(&paths.work)
 }
 
 fn settle(shared: &Shared, job: &Uid) -> io::Result<()> {
@@ -280,7 +279,7 @@ fn collect(shared: &Shared) -> io::Result<()> {
 
     for base in muster_disk::entries(&shared.data.bases())? {
         if !used.contains(Path::new(&base.file_name())) {
-            sweep::remove_directory(&base.path())?;
+            muster_disk::remove_tree(&base.path())?;
         }
     }
     Ok(())

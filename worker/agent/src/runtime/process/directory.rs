@@ -15,6 +15,7 @@
 //! folders/<job uid>/trial/        the checkpoints of a trial; stay as long as its logs
 //! folders/<job uid>/tmp/<role>-<index>/
 //!                                 what a replica left in its `/tmp`; stays as long as its logs
+//! outgoing/<job uid>/             a job's entry of `folders`, while another takes its place
 //! claim-merges/<job uid>/<claim>/ when the job has used a claim, and the files of its last merge
 //! bases/<digest>-<uid>-<suffix>/  an unpacked folder that the copies of several jobs share
 //! base-users/<job uid>/           which base a job's copy uses, and how
@@ -45,6 +46,7 @@ use super::config::CLAIMS;
 /// Exists only if an agent has isolated users with this data directory.
 pub(crate) const ACCOUNTS_DIR: &str = "accounts";
 const HOMES_DIR: &str = "homes";
+const OUTGOING_DIR: &str = "outgoing";
 
 /// Returns the highest id of a namespace's account that has a home in a data directory.
 pub(crate) fn highest_account(data: &Path) -> io::Result<Option<u32>> {
@@ -107,6 +109,40 @@ impl DataDirectory {
         self.0.join("folders").join(&job.0)
     }
 
+    /// Swaps a job's folder with another directory on the same file system.
+    pub(super) fn exchange_folder(&self, job: &Uid, other: &Path) -> io::Result<()> {
+        if muster_disk::try_exchange(other, &self.folder_of(job))? {
+            return Ok(());
+        }
+        self.exchange_folder_in_steps(job, other)
+    }
+
+    fn exchange_folder_in_steps(&self, job: &Uid, other: &Path) -> io::Result<()> {
+        let folder = self.folder_of(job);
+        let outgoing = self.0.join(OUTGOING_DIR).join(&job.0);
+        muster_disk::create_private_dir(&self.0.join(OUTGOING_DIR))?;
+        fs::rename(&folder, &outgoing)?;
+        if let Err(error) = fs::rename(other, &folder) {
+            return fs::rename(&outgoing, &folder).and(Err(error));
+        }
+        fs::rename(&outgoing, other)
+    }
+
+    /// Leaves each job whose exchange was interrupted with one whole folder.
+    pub(super) fn recover_exchanges(&self) -> io::Result<()> {
+        for outgoing in muster_disk::entries(&self.0.join(OUTGOING_DIR))? {
+            let job = Uid(outgoing.file_name().to_string_lossy().into_owned());
+            match muster_disk::rename_new(&outgoing.path(), &self.folder_of(&job)) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                    // The job has the new folder, and the next start tries again.
+                    let _ = muster_disk::remove_tree(&outgoing.path());
+                }
+                restored => restored?,
+            }
+        }
+        Ok(())
+    }
+
     /// The directory with a job's copy of its folder, and with what the job writes next to it.
     pub(super) fn copies_of(&self, job: &Uid) -> PathBuf {
         self.folder_of(job).join("copy")
@@ -148,7 +184,7 @@ impl DataDirectory {
     /// Removes the module of 0.4. Its replicas have their own hard links to the files.
     pub(super) fn remove_old_module(&self) -> io::Result<()> {
         let module = self.0.join("module");
-        muster_disk::optional(&module, fs::remove_dir_all(&module)).map(drop)
+        muster_disk::remove_tree(&module)
     }
 
     pub(super) fn accounts(&self) -> PathBuf {
@@ -224,6 +260,32 @@ mod tests {
         assert!(data.lock().unwrap().is_none());
         drop(held);
         until("it is free", || data.lock().unwrap());
+    }
+
+    #[test]
+    fn a_job_has_one_whole_folder_wherever_an_exchange_in_steps_ends() {
+        let root = tempfile::tempdir().unwrap();
+        let data = DataDirectory::open(root.path()).unwrap();
+        let job = Uid("job".into());
+        let folder = data.folder_of(&job);
+        let arrived = root.path().join("arrived");
+        let outgoing = root.path().join("outgoing/job");
+        fs::create_dir_all(folder.join("own")).unwrap();
+        fs::create_dir_all(arrived.join("union")).unwrap();
+
+        assert!(data.exchange_folder_in_steps(&job, &root.path().join("missing")).is_err());
+        assert!(folder.join("own").exists());
+
+        fs::rename(&folder, &outgoing).unwrap();
+        data.recover_exchanges().unwrap();
+        assert!(folder.join("own").exists());
+
+        data.exchange_folder_in_steps(&job, &arrived).unwrap();
+        assert!(folder.join("union").exists() && arrived.join("own").exists());
+
+        fs::rename(&arrived, &outgoing).unwrap();
+        data.recover_exchanges().unwrap();
+        assert!(folder.join("union").exists() && !outgoing.exists());
     }
 
     #[test]

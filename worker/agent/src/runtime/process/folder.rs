@@ -17,8 +17,8 @@ use muster_shim::Failure;
 
 use super::bases::{self, NewCopy};
 use super::directory::DataDirectory;
+use super::merge;
 use super::shared::{Key, Shared};
-use super::{merge, sweep};
 use crate::runtime::contract::{EventKind, WorkingFolder};
 use crate::runtime::images::ImageError;
 
@@ -96,7 +96,7 @@ pub(super) async fn materialize(
             if previous.is_none() {
                 // Discard any partial copy left by a killed agent.
                 bases::release(shared.data.path(), &task_spec.job_uid).map_err(failed)?;
-                sweep::remove_directory(&folder).map_err(failed)?;
+                muster_disk::remove_tree(&folder).map_err(failed)?;
             }
 
             // Both directories are removed when the job is forgotten.

@@ -209,7 +209,7 @@ impl Target {
 
         self.prepare(inside)?;
         let kept = self.replica.join(path);
-        remove(&kept)?;
+        muster_disk::remove_tree(&kept)?;
         fs::hard_link(entry.path(), kept)?;
         // Whatever stays is removed with the replica's directory.
         let _ = fs::remove_file(entry.path());
@@ -248,18 +248,10 @@ fn is_cache(path: &Path, is_directory: bool) -> bool {
 /// Creates a directory that the job's account can read, in place of any file or link.
 fn create_readable(path: &Path) -> io::Result<()> {
     if !path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
-        remove(path)?;
+        muster_disk::remove_tree(path)?;
         fs::create_dir(path)?;
     }
     fs::set_permissions(path, Permissions::from_mode(0o755))
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == ErrorKind::IsADirectory => fs::remove_dir_all(path),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
 }
 
 fn open_directory(path: &Path) -> io::Result<OwnedFd> {

@@ -11,7 +11,6 @@ use tracing::{info, warn};
 
 use super::directory::DataDirectory;
 use super::shared::Shared;
-use super::sweep;
 
 /// The folder in the data directory.
 pub(crate) const ORPHANS_DIR: &str = "orphaned";
@@ -83,7 +82,7 @@ fn add_age(folder: &Path, elapsed: Duration) -> io::Result<Duration> {
 }
 
 fn delete(folder: &Path) {
-    match sweep::remove_directory(folder) {
+    match muster_disk::remove_tree(folder) {
         Ok(()) => info!(path = %folder.display(), "deleted orphaned files after 30 days"),
         Err(error) => warn!(path = %folder.display(), %error, "cannot delete orphaned files"),
     }

@@ -645,7 +645,7 @@ impl Replica {
             sweep::remove_groups(launch.groups).await;
         }
         let path = self.path.clone();
-        let removed = tokio::task::spawn_blocking(move || sweep::remove_directory(&path)).await;
+        let removed = tokio::task::spawn_blocking(move || muster_disk::remove_tree(&path)).await;
         if let Ok(Err(error)) = removed {
             warn!(
                 directory = %self.path.display(),

@@ -29,7 +29,6 @@ use super::directory::{self, DataDirectory};
 use super::orphans;
 use super::refused_logins::RefusedLogins;
 use super::standby::Standbys;
-use super::sweep;
 use super::usage::MeasuredShim;
 use super::warm::ForkServers;
 use crate::runtime::contract::{EventKind, Events, LeaseDeadline, RuntimeEvent};
@@ -319,14 +318,14 @@ impl Shared {
             let removed = tokio::task::spawn_blocking(move || {
                 // The claims may be on a mount that is slow, or closed to the agent.
                 if data.claim_merges_of(&job).exists() && downloads.exists() {
-                    sweep::remove_directory(&downloads).map_err(|error| {
+                    muster_disk::remove_tree(&downloads).map_err(|error| {
                         format!("cannot delete {}: {error}", downloads.display())
                     })?;
                 }
                 bases::release(data.path(), &job)
                     .map_err(|error| format!("cannot release the folder of job {job}: {error}"))?;
                 folders.iter().try_for_each(|folder| {
-                    sweep::remove_directory(folder)
+                    muster_disk::remove_tree(folder)
                         .map_err(|error| format!("cannot delete {}: {error}", folder.display()))
                 })
             });
@@ -384,14 +383,13 @@ impl Shared {
     }
 }
 
+/// Locks the directory, and repairs what its last holder has left half done.
 async fn acquire_lock(data: &DataDirectory) -> Result<OwnedFd, Error> {
+    let failed = |source| Error::Directory { path: data.path().to_owned(), source };
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        let held = data
-            .lock()
-            .map_err(|source| Error::Directory { path: data.path().to_owned(), source })?;
-        match held {
-            Some(lock) => return Ok(lock),
+        match data.lock().map_err(failed)? {
+            Some(lock) => return data.recover_exchanges().map(|()| lock).map_err(failed),
             None if Instant::now() >= deadline => {
                 return Err(Error::InUse { path: data.path().to_owned() });
             }

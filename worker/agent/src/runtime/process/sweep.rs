@@ -1,8 +1,6 @@
 //! Cleans up after a replica whose shim was killed: kills its remaining processes and records its
 //! exit.
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -108,28 +106,5 @@ pub(super) async fn remove_groups(groups: Groups) {
             return;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
-    }
-}
-
-/// Removes a replica's directory. A container may have left directories in its volumes that even
-/// their owner cannot write to; their permissions are fixed first.
-pub(super) fn remove_directory(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            make_writable(directory);
-            fs::remove_dir_all(directory)
-        }
-        other => other,
-    }
-}
-
-fn make_writable(directory: &Path) {
-    use std::os::unix::fs::PermissionsExt as _;
-    let _ = fs::set_permissions(directory, fs::Permissions::from_mode(0o700));
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            make_writable(&entry.path());
-        }
     }
 }

@@ -13,7 +13,6 @@ use muster_privileges::{Account, ownership};
 use muster_shim::Failure;
 
 use super::shared::{Key, Shared};
-use super::sweep;
 
 /// If the pod has a trial folder, creates it unless it exists, and points the volume to it. The
 /// folder belongs to `account`, if there is one.
@@ -60,7 +59,7 @@ fn fill(
 
     // The job's folders are removed together with its logs.
     muster_disk::create_private_dir(&shared.data.logs_of(&spec.job_uid))
-        .and_then(|()| sweep::remove_directory(&staging))
+        .and_then(|()| muster_disk::remove_tree(&staging))
         .and_then(|()| muster_disk::create_private_dir(&staged))
         .map_err(failed)?;
 
@@ -85,6 +84,6 @@ fn fill(
     fs::set_permissions(&staged, Permissions::from_mode(0o777))
         .and_then(|()| account.map_or(Ok(()), |account| ownership::give(&staged, account)))
         .and_then(|()| fs::rename(&staged, folder))
-        .and_then(|()| sweep::remove_directory(&staging))
+        .and_then(|()| muster_disk::remove_tree(&staging))
         .map_err(failed)
 }

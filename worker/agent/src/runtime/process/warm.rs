@@ -275,7 +275,7 @@ impl ForkServers {
         let mut installed = self.installed.lock();
         if installed.is_empty() {
             // Files left by an earlier agent may belong to another version.
-            let _ = fs::remove_dir_all(data.path().join(SERVERS_DIR));
+            let _ = muster_disk::remove_tree(&data.path().join(SERVERS_DIR));
         }
         if installed.contains(folder) {
             return Ok(());

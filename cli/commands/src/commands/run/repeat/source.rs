@@ -1,7 +1,6 @@
 //! Reads the run that is repeated, which the coordinator of a Slurm job may have.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_client::{Client, api};
@@ -57,25 +56,12 @@ impl Source {
         let (_, copy) = cp::copy_one(&route.global, address.as_ref(), scratch.path()).await?;
 
         let mut files = BTreeMap::new();
-        list_files(copy.as_ref(), Path::new(""), &mut files)?;
+        for entry in muster_disk::walk(copy.as_ref()) {
+            let entry = entry?;
+            if entry.metadata.is_file() {
+                files.insert(entry.relative, entry.path);
+            }
+        }
         folder::send_files(client, global, address.as_ref(), files).await.map(drop)
     }
-}
-
-/// Adds the regular files in `inside`, by their paths relative to `root`.
-fn list_files(
-    root: &Path,
-    inside: &Path,
-    files: &mut BTreeMap<PathBuf, PathBuf>,
-) -> io::Result<()> {
-    for entry in muster_disk::entries(&root.join(inside))? {
-        let path = inside.join(entry.file_name());
-        let kind = entry.file_type()?;
-        if kind.is_dir() {
-            list_files(root, &path, files)?;
-        } else if kind.is_file() {
-            files.insert(path, entry.path());
-        }
-    }
-    Ok(())
 }

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::overlay;
 use crate::runtime::process::directory::DataDirectory;
-use crate::runtime::process::sweep;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -87,7 +86,7 @@ impl Paths {
     pub(super) fn release(&self) -> io::Result<()> {
         if fs::exists(&self.directory)? {
             overlay::unmount(&self.copy)?;
-            sweep::remove_directory(&self.directory)?;
+            muster_disk::remove_tree(&self.directory)?;
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use muster_shim::record::{EXIT_FILE, LAUNCH_FILE, Launch, MOUNTS_DIR};
 use muster_shim::{can_get_files_back, gets_named_folders_back, named_below, named_entries};
 
 use super::super::directory::{self, DataDirectory};
-use super::{outside_folder, project_folder, remove};
+use super::{outside_folder, project_folder};
 use crate::runtime::var_tmp_folder;
 
 /// Marks the directory of a replica that has started with the kept files.
@@ -88,13 +88,13 @@ pub(in crate::runtime::process) fn restore(
 }
 
 fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
-    if !from.symlink_metadata()?.is_dir() {
-        return fs::hard_link(from, to);
-    }
-    fs::create_dir(to)?;
-    for entry in fs::read_dir(from)? {
+    for entry in muster_disk::walk(from) {
         let entry = entry?;
-        link_tree(&entry.path(), &to.join(entry.file_name()))?;
+        if entry.metadata.is_dir() {
+            fs::create_dir(entry.under(to))?;
+        } else {
+            fs::hard_link(&entry.path, entry.under(to))?;
+        }
     }
     Ok(())
 }
@@ -108,7 +108,9 @@ pub(super) fn forget_restored(data: &DataDirectory, launch: &Launch) -> io::Resu
         return Ok(());
     }
     let root = data.kept_tmp_of(&launch.spec.job_uid);
-    resumed_paths(launch).iter().try_for_each(|(_, kept)| remove(&root.join(kept)))?;
+    resumed_paths(launch)
+        .iter()
+        .try_for_each(|(_, kept)| muster_disk::remove_tree(&root.join(kept)))?;
     fs::remove_file(replica.join(RESTORED_FILE))
 }
 

@@ -12,8 +12,6 @@ use muster_model::Generation;
 use muster_outputs::Class;
 use muster_outputs::versions::{Change, Choices, Kind, Version, Versions, is_within};
 
-use crate::runtime::process::sweep::remove_directory;
-
 /// The directory in the root where files from other nodes wait for their place.
 pub(super) const INCOMING_DIR: &str = ".muster-incoming";
 /// The directory in the copy with the files that other nodes' files have replaced.
@@ -135,7 +133,7 @@ impl Installation<'_> {
             }
         }
 
-        remove_directory(&self.root.join(incoming_name(self.job())))?;
+        muster_disk::remove_tree(&self.root.join(incoming_name(self.job())))?;
         if !kept.is_empty() {
             self.remove_oldest_replaced()?;
             self.remove_oldest_jobs()?;
@@ -234,7 +232,11 @@ impl Installation<'_> {
             }
         }
         restarts.sort();
-        restarts.iter().rev().skip(KEPT_RESTARTS).try_for_each(|(_, path)| remove_directory(path))
+        restarts
+            .iter()
+            .rev()
+            .skip(KEPT_RESTARTS)
+            .try_for_each(|(_, path)| muster_disk::remove_tree(path))
     }
 
     fn remove_oldest_jobs(&self) -> io::Result<()> {
@@ -249,7 +251,7 @@ impl Installation<'_> {
         others.sort();
         for (_, path) in others.iter().rev().skip(KEPT_JOBS - 1) {
             // It may belong to another account, whose next merge removes it.
-            let _ = remove_directory(path);
+            let _ = muster_disk::remove_tree(path);
         }
         Ok(())
     }

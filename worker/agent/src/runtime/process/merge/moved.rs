@@ -22,7 +22,6 @@ use muster_outputs::moved::{Action, Existing, MainCopy, aside_folder};
 use muster_outputs::versions::{Kind, Version, Versions, absorb, is_within};
 use muster_outputs::{Class, PARENT_FOLDER};
 use muster_privileges::{Account, Confinement, access_files};
-use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::copy::{
     ABSORBED_FILE, MERGED_FILE, STARTS_FILE, Starts, read_record, read_records, write_record,
@@ -109,7 +108,7 @@ pub(in crate::runtime::process) fn take_over(
     join(shared, None, arrived, &own)?;
     muster_disk::sync_file_system(moved.directory)?;
     bases::release(shared.data.path(), job)?;
-    Ok(renameat_with(CWD, moved.directory, CWD, &target, RenameFlags::EXCHANGE)?)
+    shared.data.exchange_folder(job, moved.directory)
 }
 
 /// Adds the files of `other` to `main`. `user` is the job if its replicas can change `main`.

@@ -20,7 +20,6 @@ use super::versions::{self, Change, Choices, Kind, PerNodePaths, Versions};
 use super::written_claims::{self, ClaimDirectory, Installed};
 use super::{Error, Merge};
 use crate::runtime::process::set_aside::{namespace_option, some_names};
-use crate::runtime::process::sweep::remove_directory;
 
 /// Keeps a request below the limit of a message, even with the longest paths.
 const MAX_PATHS_PER_REQUEST: usize = 500;
@@ -243,7 +242,7 @@ impl Merge<'_> {
             if copy.claim.is_some() {
                 written_claims::create_downloads(&copy.shared.config.claims, &copy.job)?;
             }
-            remove_directory(&download_directory(copy))?;
+            muster_disk::remove_tree(&download_directory(copy))?;
             muster_disk::create_private_dir(&download_directory(copy))?;
             let spare = FileSystem::of(&download_directory(copy))?.spare();
             match &copy.claim {
@@ -373,7 +372,7 @@ pub(super) fn hand_over(copy: &FolderCopy) -> io::Result<()> {
     sync_file_system(&downloads)?;
 
     let name = files::incoming_name(copy.claim.as_ref().map(|claim| claim.job.as_str()));
-    copy.as_job(|root: &Path| remove_directory(&root.join(&name)))?;
+    copy.as_job(|root: &Path| muster_disk::remove_tree(&root.join(&name)))?;
     // A job can replace the directory of a claim by a link, which the agent must not follow.
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let root = rustix::fs::open(copy.root(), flags, Mode::empty());
@@ -393,26 +392,25 @@ pub(super) fn hand_over(copy: &FolderCopy) -> io::Result<()> {
         access_files(rights.as_ref(), || move_files(&downloads, &incoming))??;
     }
     sync_file_system(&copy.root().join("."))?;
-    remove_directory(&downloads)
+    muster_disk::remove_tree(&downloads)
 }
 
 /// Moves a tree of files to another file system, with their modes and modification times.
 fn move_files(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir(to)?;
-    for entry in fs::read_dir(from)? {
+    for entry in muster_disk::walk(from) {
         let entry = entry?;
-        let target = to.join(entry.file_name());
-        let metadata = entry.metadata()?;
+        let target = entry.under(to);
+        let metadata = entry.metadata;
         if metadata.is_dir() {
-            move_files(&entry.path(), &target)?;
+            fs::create_dir(target)?;
         } else {
-            fs::copy(entry.path(), &target)?;
+            fs::copy(&entry.path, &target)?;
             // Root may move the files of a job that also runs as an account.
             if rustix::process::geteuid().is_root() {
                 lchown(&target, Some(metadata.uid()), Some(metadata.gid()))?;
             }
             fs::File::open(target)?.touch(metadata.modified()?)?;
-            fs::remove_file(entry.path())?;
+            fs::remove_file(entry.path)?;
         }
     }
     Ok(())

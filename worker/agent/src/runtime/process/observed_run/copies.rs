@@ -26,7 +26,6 @@ use super::outputs::{RECORD_FILE, is_version};
 use super::places::{Places, overlap};
 use super::{Run, Shared};
 use crate::runtime::process::directory::DataDirectory;
-use crate::runtime::process::sweep::remove_directory;
 
 /// In the directory of the job's logs, with which the copies are moved and deleted.
 pub(crate) const KEPT_DIR: &str = "kept";
@@ -275,7 +274,7 @@ impl Copies {
     fn write(&self, logs: &Path) -> io::Result<()> {
         let kept = logs.join(KEPT_DIR);
         if self.plan.outputs.is_empty() {
-            return remove_directory(&kept);
+            return muster_disk::remove_tree(&kept);
         }
         // This fails if the job has been deleted.
         let staging = logs.join(format!("{KEPT_DIR}-{}", self.plan.generation));
@@ -309,9 +308,9 @@ impl Copies {
         let sync = |path: &Path| File::open(path)?.sync_all().map_err(with_path(path));
         paths.insert(logs.join(RECORD_FILE));
         if let Err(error) = paths.iter().rev().try_for_each(|path| sync(path)) {
-            return remove_directory(&staging).and(Err(error));
+            return muster_disk::remove_tree(&staging).and(Err(error));
         }
-        remove_directory(&kept)?;
+        muster_disk::remove_tree(&kept)?;
         fs::rename(staging, kept)?;
         sync(logs).and(result)
     }

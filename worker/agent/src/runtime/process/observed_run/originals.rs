@@ -15,7 +15,6 @@ use super::searching::search;
 use super::{Found, Run, Shared, copies};
 use crate::runtime::process::merge::REPLACED_DIR;
 use crate::runtime::process::set_aside::some_names;
-use crate::runtime::process::sweep::remove_directory;
 
 /// In the directory of the job's logs, while it runs.
 const STAGING_DIR: &str = "originals";
@@ -81,7 +80,7 @@ pub(super) fn give_back(shared: &Shared, run: &Run) -> io::Result<Option<String>
     }
     // Nobody sees the notice of a lost replica, so its successor repeats it.
     if run.found != Some(Found::Lost) {
-        remove_directory(&staging)?;
+        muster_disk::remove_tree(&staging)?;
     }
     if replaced.is_empty() {
         return Ok(None);

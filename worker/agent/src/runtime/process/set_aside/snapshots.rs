@@ -31,7 +31,6 @@ use serde::{Deserialize, Serialize};
 
 use super::written::{WrittenFile, if_accessible};
 use super::{Error, Task, lease};
-use crate::runtime::process::sweep::remove_directory;
 
 pub(super) const LOCK_FILE: &str = "lock";
 const LIST_FILE: &str = "snapshots.json";
@@ -119,7 +118,7 @@ impl<'a> Snapshots<'a> {
         let deferrable_bytes = if task.is_only_writer { MAX_DEFERRED_BYTES } else { 0 };
         let staging = self.prepare_staging(task).map_err(Error::at(&directory))?;
         let deferred = self.fill(&staging, files, previous.as_deref(), deferrable_bytes);
-        let deferred = deferred.inspect_err(|_| drop(remove_directory(&staging)))?;
+        let deferred = deferred.inspect_err(|_| drop(muster_disk::remove_tree(&staging)))?;
         let unfinished = Unfinished { snapshots: self, snapshot, staging, deferred };
         if unfinished.deferred.is_empty() {
             unfinished.finish()?;
@@ -140,13 +139,13 @@ impl<'a> Snapshots<'a> {
             let generation = name.split('-').nth(1).and_then(|number| number.parse().ok());
             if name.starts_with(STAGING_PREFIX) && generation < Some(task.generation.0) {
                 // Another replica may be removing it too.
-                let _ = remove_directory(&entry.path());
+                let _ = muster_disk::remove_tree(&entry.path());
             }
         }
 
         let staging =
             self.directory().join(format!("{STAGING_PREFIX}-{}-{}", task.generation, task.replica));
-        remove_directory(&staging)?;
+        muster_disk::remove_tree(&staging)?;
         Ok(staging)
     }
 
@@ -190,12 +189,12 @@ impl<'a> Snapshots<'a> {
         let target = directory.join(name(snapshot.before));
         // A coordinator that was restored from a backup counts generations again.
         if self.list.iter().any(|earlier| earlier.before == snapshot.before) {
-            remove_directory(&target)?;
+            muster_disk::remove_tree(&target)?;
         }
         match fs::rename(staging, target) {
             // Another replica was first, and its program may have changed the files since.
             Err(error) if matches!(error.kind(), DirectoryNotEmpty | AlreadyExists) => {
-                return remove_directory(staging);
+                return muster_disk::remove_tree(staging);
             }
             renamed => renamed?,
         }
@@ -203,7 +202,7 @@ impl<'a> Snapshots<'a> {
         if self.list.len() >= MAX_SNAPSHOTS
             && let Some(least) = (0..self.list.len()).min_by_key(|index| self.list[*index].work)
         {
-            remove_directory(&directory.join(name(self.list.remove(least).before)))?;
+            muster_disk::remove_tree(&directory.join(name(self.list.remove(least).before)))?;
         }
         self.list.push(snapshot);
         record::write(&directory, LIST_FILE, &self.list)
@@ -315,7 +314,7 @@ fn remove_expired(root: &Path) {
     for job in fs::read_dir(root).into_iter().flatten().flatten() {
         let used = fs::metadata(job.path().join(LOCK_FILE)).and_then(|lock| lock.modified());
         if used.is_ok_and(|used| used.elapsed().is_ok_and(|age| age > period)) {
-            let _ = fs::remove_dir_all(job.path());
+            let _ = muster_disk::remove_tree(&job.path());
         }
     }
 }

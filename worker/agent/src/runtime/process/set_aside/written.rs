@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use muster_disk::is_daemon_data;
+use muster_disk::{is_daemon_data, is_too_deep};
 use muster_folders::List;
 use muster_outputs::{CACHE_MARKERS, Class};
 use rustix::fs::{Access, AtFlags, CWD};
@@ -72,7 +72,7 @@ impl Search<'_> {
                 let Some(metadata) = metadata else { continue };
 
                 let modified = metadata.modified().map_err(Error::at(&entry.path()))?;
-                if metadata.is_dir() && !self.is_skipped(&entry) {
+                if metadata.is_dir() && !self.is_skipped(&entry) && !is_too_deep(&path) {
                     directories.push_back(path);
                 } else if metadata.is_file()
                     && modified >= self.since

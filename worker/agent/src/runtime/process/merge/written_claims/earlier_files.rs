@@ -20,7 +20,6 @@ use crate::runtime::process::merge::peers::{Question, RemoteCopy};
 use crate::runtime::process::merge::update::{download_directory, hand_over};
 use crate::runtime::process::merge::{Error, Merge};
 use crate::runtime::process::set_aside::some_names;
-use crate::runtime::process::sweep::remove_directory;
 
 /// How this node's directory of a claim compares with another node's.
 #[derive(Debug, Default)]
@@ -62,8 +61,8 @@ impl Merge<'_> {
                 // A failed transfer must not fill the disk on which the job is about to write.
                 let incoming = files::incoming_name(Some(&claim.job));
                 let removing = self.copy.blocking(move |copy| {
-                    remove_directory(&download_directory(copy))?;
-                    copy.as_job(|root| remove_directory(&root.join(incoming)))
+                    muster_disk::remove_tree(&download_directory(copy))?;
+                    copy.as_job(|root| muster_disk::remove_tree(&root.join(incoming)))
                 });
                 if let Err(error) = removing.await {
                     warn!(claim = claim.name, %error, "the files of a failed copy are left behind");

@@ -20,7 +20,6 @@ use serde::{Deserialize, Serialize};
 use super::ClaimDirectory;
 use crate::runtime::process::merge::copy::{read_record, write_record};
 use crate::runtime::process::shared::Key;
-use crate::runtime::process::sweep::remove_directory;
 
 const RECORD_FILE: &str = "claim.json";
 const DELIVERIES_FILE: &str = "deliveries.json";
@@ -134,7 +133,7 @@ pub(super) fn begin_period(records: &Path, claim: ClaimDirectory, start: Start) 
     let mut record = if let Some(record) = Record::read(records)?.filter(is_of_gang) {
         Record { claim, ..record }
     } else {
-        remove_directory(records)?;
+        muster_disk::remove_tree(records)?;
         muster_disk::create_private_dir(records)?;
         let since = if may_have_files { first_start } else { None };
         let unrecorded = since.map(|since| (UNIX_EPOCH + Duration::from_millis(since.0), now));
