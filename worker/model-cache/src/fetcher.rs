@@ -192,8 +192,8 @@ fn execute(task: Task) -> Result<Value, Error> {
             let found = inspect::companions(&path, path.parent().unwrap_or(&path))?;
             json!(found.keys().collect::<Vec<_>>())
         }
-        Task::Copy { path, to } => {
-            copy(&path, &Folder::new(to))?;
+        Task::Copy { path, is_working_directory, to } => {
+            copy(&path, is_working_directory, &Folder::new(to))?;
             Value::Null
         }
         Task::Receive { to } => {
@@ -215,12 +215,16 @@ fn identify(model: &Extent) -> Result<Content, Error> {
 }
 
 /// Copies a local file or folder, following links, or unpacks an archive.
-fn copy(source: &Path, folder: &Folder) -> Result<(), Error> {
+fn copy(source: &Path, is_working_directory: bool, folder: &Folder) -> Result<(), Error> {
     let name = Path::new(source.file_name().unwrap_or_default());
     if is_archive(source) && source.is_file() {
         return archive::unpack(source, folder);
     }
-    let files = muster_buckets::files(source)?;
+    let mut files = muster_buckets::files(source)?;
+    if is_working_directory {
+        let selected = muster_folders::ModelFiles::WorkingDirectory;
+        files.retain(|path| path.strip_prefix(source).is_ok_and(|it| selected.includes(it)));
+    }
     folder.expect(files.iter().filter_map(|file| file.metadata().ok()).map(|file| file.len()))?;
     for path in &files {
         let inside = if path == source { name } else { path.strip_prefix(source).unwrap_or(name) };

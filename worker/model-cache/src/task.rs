@@ -24,8 +24,9 @@ pub(crate) enum Task {
     Companions { path: PathBuf },
     /// Fails unless a folder has the weights that an adapter was trained on.
     CheckBase { folder: PathBuf, weights: BaseWeights },
-    /// Copies a local file or folder, or unpacks a local archive.
-    Copy { path: PathBuf, to: Destination },
+    /// Copies a local file or folder, or unpacks a local archive. A working directory loses what
+    /// is no part of a model.
+    Copy { path: PathBuf, is_working_directory: bool, to: Destination },
     /// Unpacks the tar archive that follows on standard input.
     Receive { to: Destination },
     /// Answered with a [`crate::inspect::Inspection`]. Without a format, the files decide.

@@ -81,6 +81,8 @@ pub enum OutputFiles {
     /// A file or folder that rank 0 of a job sees.
     JobFile {
         job: JobId,
+        /// The path in the address.
+        path: String,
         location: ModelLocation,
         other_runs: OtherRuns,
         /// The path that the job's node looks up in its list of the run's outputs, if any.
@@ -190,7 +192,13 @@ fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<ModelOutput, Mod
     let has_stopped = !scope.state.has_live_replicas(job.id);
     let listed_path = if has_stopped { run.map(|run| run.path) } else { None };
     let other_runs = OtherRuns::for_name(name);
-    let files = OutputFiles::JobFile { job: job.id, location, other_runs, listed_path };
+    let files = OutputFiles::JobFile {
+        job: job.id,
+        path: path.to_owned(),
+        location,
+        other_runs,
+        listed_path,
+    };
     let best = checkpoint(scope, name, Some(BEST_PIN), "").ok().map(Box::new);
     Ok(ModelOutput { origin: origin_of_files(scope.state, job), files, best })
 }

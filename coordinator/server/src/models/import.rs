@@ -14,7 +14,7 @@ use muster_apiserver::{Caller, RestContext};
 use muster_controllers::{ModelOutput, OutputFiles};
 use muster_disk::{FileSystem, human_size};
 use muster_folders::outputs::Rivals;
-use muster_folders::{Digest, EntryKind, FolderWriter, Store};
+use muster_folders::{Digest, EntryKind, FolderWriter, ModelFiles, Store};
 use muster_kinds::models::VersionOrigin;
 use muster_model::observation::OtherRuns;
 use muster_model::{JobId, ModelLocation, Namespace, Shards, Uid};
@@ -50,6 +50,11 @@ pub(crate) enum ImportError {
     Task(#[from] JoinError),
     #[error("it has no files; name the model's own file or folder")]
     Empty,
+    #[error(
+        "the job has no known outputs, and a run in place has them only once it has ended; name \
+         the model's own file or folder as JOB:PATH"
+    )]
+    NoOutputs,
     #[error("it has more than {} files; name the model's own file or folder", receive::MAX_FILES)]
     TooManyFiles,
     #[error("the manifests of its checkpoint exceed {MAX_MANIFEST_BYTES} bytes; save fewer files")]
@@ -121,7 +126,7 @@ impl<'a> Importer<'a> {
         let limit = disk.capacity / 100 * MODELS_PERCENT;
         let allowance = limit.saturating_sub(super::stored_bytes(state));
         let writer = Arc::new(FolderWriter::new(store)?);
-        let receiver = Receiver { writer, max_bytes: allowance.min(disk.spare()) };
+        let receiver = Receiver { writer, max_bytes: allowance.min(disk.spare()), selected: None };
         Ok(Self { context, state, store, allowance, receiver, is_version: true })
     }
 
@@ -163,10 +168,18 @@ impl<'a> Importer<'a> {
         warnings: &mut Vec<String>,
     ) -> Result<(Imported, VersionOrigin), ImportError> {
         let files = match &output.files.clone() {
-            OutputFiles::JobFile { job, location, other_runs, listed_path } => {
+            OutputFiles::JobFile { job, path, location, other_runs, listed_path } => {
                 let listed_path = listed_path.as_deref();
-                let (files, writers) =
-                    self.job_file(*job, location, *other_runs, listed_path, warnings).await?;
+                let (files, writers) = self
+                    .job_file(
+                        *job,
+                        ModelFiles::of(path),
+                        location,
+                        *other_runs,
+                        listed_path,
+                        warnings,
+                    )
+                    .await?;
                 if self.is_version {
                     writers.date_metrics(self.context, self.state, *job, &mut output).await;
                 }
@@ -214,6 +227,7 @@ impl<'a> Importer<'a> {
     async fn job_file(
         &self,
         job: JobId,
+        selected: ModelFiles,
         location: &ModelLocation,
         other_runs: OtherRuns,
         listed_path: Option<&str>,
@@ -222,19 +236,30 @@ impl<'a> Importer<'a> {
         let first = self.sources(job, location, "")?.into_iter().next();
         let first = first.ok_or(ImportError::OutOfReach)?;
         let nodes = self.context.calls.nodes_with_outputs(self.state, job, None, other_runs);
-        // All nodes see any other location alike, and older agents only send archives.
+        // All nodes see any other location alike.
         let is_listed =
             listed_path.is_some() || matches!(location, ModelLocation::JobFolder { .. });
-        let (true, Ok(nodes)) = (is_listed, nodes) else {
-            return Ok((self.read(first).await?, Writers::default()));
-        };
-
         let path = match listed_path {
             Some(path) => path.to_owned(),
-            None => first.request.files.map(|files| files.path).unwrap_or_default(),
+            None => {
+                first.request.files.as_ref().map(|files| files.path.clone()).unwrap_or_default()
+            }
         };
-        let listing = nodes.list_path(Path::new(&path)).await.map_err(io::Error::other)?;
+        let mut listing = match nodes {
+            Ok(nodes) if selected == ModelFiles::Outputs => {
+                nodes.with_files_in_place().list().await
+            }
+            Ok(nodes) if is_listed => {
+                nodes.list_path(Path::new(&path)).await.map_err(io::Error::other)?
+            }
+            _ if selected == ModelFiles::Outputs => return Err(ImportError::NoOutputs),
+            _ => return Ok((self.read(first, Some(selected)).await?, Writers::default())),
+        };
         listing.require_complete().map_err(io::Error::other)?;
+        selected.select(&mut listing);
+        if selected == ModelFiles::Outputs && listing.files().next().is_none() {
+            return Err(ImportError::NoOutputs);
+        }
         warnings.extend(listing.warnings());
         warnings.extend(listing.submitted_warning());
         let writers = Writers::of(&listing);
@@ -276,7 +301,7 @@ impl<'a> Importer<'a> {
             if missing.is_empty() {
                 break;
             }
-            for (path, file) in tolerate_read_error(self.read(source).await, &mut cause)? {
+            for (path, file) in tolerate_read_error(self.read(source, None).await, &mut cause)? {
                 if missing.get(&path) == Some(&file.sha256.digits()) {
                     missing.remove(&path);
                     files.insert(path, file);
@@ -306,7 +331,7 @@ impl<'a> Importer<'a> {
         let mut found = Files::new();
         let mut cause = None;
         for source in self.checkpoint_sources(job, folders, MANIFESTS_FOLDER)? {
-            found.extend(tolerate_read_error(self.read(source).await, &mut cause)?);
+            found.extend(tolerate_read_error(self.read(source, None).await, &mut cause)?);
             if names.iter().all(|name| found.contains_key(name)) {
                 break;
             }
@@ -401,10 +426,14 @@ impl<'a> Importer<'a> {
         Ok(sources)
     }
 
-    async fn read(&self, FileSource { node, request }: FileSource) -> Result<Files, ImportError> {
+    async fn read(
+        &self,
+        FileSource { node, request }: FileSource,
+        selected: Option<ModelFiles>,
+    ) -> Result<Files, ImportError> {
         let name = file_name(request.files.as_ref().map_or("", |files| &files.path));
         let chunks = self.context.calls.read_files(node, request).map_err(io::Error::other);
-        self.receiver.archive(name, chunks.boxed()).await
+        Receiver { selected, ..self.receiver.clone() }.archive(name, chunks.boxed()).await
     }
 
     async fn finish(self, files: Contents) -> Result<Imported, ImportError> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use muster_folders::tree::chunks::{ChunkReader, read_stream, with_stall_timeout};
-use muster_folders::{Content, Digest, FolderWriter};
+use muster_folders::{Content, Digest, FolderWriter, ModelFiles};
 
 use super::ImportError;
 
@@ -34,6 +34,8 @@ pub(super) struct Receiver {
     pub(super) writer: Arc<FolderWriter>,
     /// The limit for the files of one stream.
     pub(super) max_bytes: u64,
+    /// Which files of an archive are stored, if not all.
+    pub(super) selected: Option<ModelFiles>,
 }
 
 impl Receiver {
@@ -72,10 +74,10 @@ impl Receiver {
         for entry in archive.entries()? {
             let entry = entry?;
             let kind = entry.header().entry_type();
-            if kind.is_dir() {
+            let inside: PathBuf = entry.path()?.components().skip(1).collect();
+            if kind.is_dir() || self.selected.is_some_and(|selected| !selected.includes(&inside)) {
                 continue;
             }
-            let inside: PathBuf = entry.path()?.components().skip(1).collect();
             let path = if inside == Path::new("") { name.to_owned() } else { inside };
 
             let size = entry.size();
@@ -148,7 +150,7 @@ mod tests {
     async fn receive(chunks: Vec<io::Result<Bytes>>) -> Result<Vec<PathBuf>, ImportError> {
         let directory = tempfile::tempdir().unwrap();
         let writer = FolderWriter::new(&Store::open(directory.path()).unwrap()).unwrap();
-        let receiver = Receiver { writer: Arc::new(writer), max_bytes: 10 };
+        let receiver = Receiver { writer: Arc::new(writer), max_bytes: 10, selected: None };
         let files = receiver.archive("net.pt".into(), stream::iter(chunks).boxed()).await?;
         Ok(files.into_keys().collect())
     }

@@ -187,3 +187,40 @@ fn another_node_mounts_the_copy_of_an_earlier_run() {
     let read = run(nodes[1], "--volume job://fit@1/model:/in -- cat /in/model");
     assert_eq!(read.stdout, "[worker-0] first\n");
 }
+
+#[test]
+fn a_model_of_a_run_has_none_of_the_secrets_in_its_project() {
+    let Some(project) = has_programs(&["curl"]).then(super::project).flatten() else { return };
+    fs::create_dir(project.folder.join(".git")).unwrap();
+    for secret in [".env", ".git/config", ".token"] {
+        project.write(secret, "made-up");
+    }
+    let files_of = |name: &str, source: &str| {
+        muster(&project, &format!("model add {name} {source}")).ok();
+        let copy = tempfile::tempdir().unwrap();
+        muster(&project, &format!("cp model://{name}@1 {}/to", copy.path().display())).ok();
+        let found = Command::new("sh")
+            .args(["-c", "find * -type f -printf '%P\n' | sort | xargs"])
+            .current_dir(&copy)
+            .output();
+        Outcome::of(found.unwrap()).ok().stdout
+    };
+
+    super::start_until(&project, "fit", "best.pt", "end");
+    let whole = "config.json metrics.json out/best.pt train.py\n";
+    assert_eq!(files_of("running", "job://fit/."), whole);
+    let early = muster(&project, "model add early job://fit");
+    assert!(early.stderr.contains("only once it has ended"), "{early:#?}");
+    super::finish(&project, "fit", "end");
+    assert_eq!(files_of("ended", "fit:."), whole);
+    assert_eq!(files_of("outputs", "job://fit"), "metrics.json out/best.pt\n");
+
+    project.instance.apply("service.json", &file_server("all", "job://fit", None).to_string()).ok();
+    let url = outcome(|words| project.instance.muster(words), "all").unwrap();
+    let served = curl(&[&format!("{url}/")]);
+    assert!(served.contains("metrics.json") && !served.contains(".env"), "{served}");
+
+    project.write("save.sh", "mkdir new; touch new/.metadata new/weights");
+    muster(&project, "run --no-install --workspace private --name copy -- sh save.sh").ok();
+    assert_eq!(files_of("private", "job://copy"), "new/.metadata new/weights\n");
+}

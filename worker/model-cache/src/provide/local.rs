@@ -5,7 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_blobs::Digest;
-use muster_model::{LaunchSpec, ModelLocation, ModelSource};
+use muster_folders::ModelFiles;
+use muster_model::{LaunchSpec, ModelLocation, ModelSource, StorageUri};
 use muster_privileges::{Confinement, access_files, ownership};
 use muster_proto::v1::DataSetId;
 use serde_json::json;
@@ -188,8 +189,12 @@ impl Provider<'_> {
     ) -> Result<CacheLock, TaskError> {
         let staging = self.node.store.stage(key)?;
         let activity = format!("copying the model {}", model.uri);
+        let is_working_directory = matches!(
+            StorageUri::parse(&model.uri),
+            Ok(StorageUri::JobFile { path, .. }) if ModelFiles::of(path) != ModelFiles::Named
+        );
         self.write(staging.empty_folder()?, rights, activity, |child, to| {
-            child.run::<()>(&Task::Copy { path: path.to_owned(), to })
+            child.run::<()>(&Task::Copy { path: path.to_owned(), is_working_directory, to })
         })?;
         staging.record_warnings(warnings)?;
         self.provided.has_grown = true;
