@@ -23,8 +23,10 @@ use muster_commands::daemon::make_private;
 use muster_commands::exit::Failure;
 use muster_commands::slurm::messages::{self, FromTask, JOIN_TOKEN_FILE, ToTasks};
 use muster_commands::slurm::{
-    DIRECT_ARGUMENT, TASK_COMMAND, accepts_connections, ignore_slurm_logs, not_started,
+    ALL_GPUS_ARGUMENT, DIRECT_ARGUMENT, TASK_COMMAND, accepts_connections, ignore_slurm_logs,
+    not_started,
 };
+use muster_machine::Overrides;
 use muster_service::{LogFormat, Signals, Supervisor, init_telemetry};
 use muster_slurm::{Attempt, JobDirectory, step, variables};
 use muster_trust::JoinToken;
@@ -63,18 +65,22 @@ struct Task {
 }
 
 pub(crate) fn run(arguments: &[OsString]) -> Result<ExitCode, Failure> {
-    if !variables::has_named_gpus() {
-        // The node's GPUs belong to other jobs, although the site may not hide them.
+    let Some((path, options)) = arguments.split_first() else {
+        return Err(Failure::usage(format!("usage: muster {TASK_COMMAND} DIRECTORY")));
+    };
+    let has_option = |name: &str| options.iter().any(|option| option == name);
+    if !variables::has_named_gpus() && !has_option(ALL_GPUS_ARGUMENT) {
+        // The node's GPUs may belong to other jobs, although the site does not hide them.
+        let machine = muster_machine::detect(path.as_ref(), &Overrides::default());
+        if machine.is_ok_and(|it| !it.gpus.is_empty() || !it.amd_gpus.is_empty()) {
+            report(&FromTask::HiddenGpus);
+        }
         let mut command = Command::new(std::env::current_exe()?);
         command.arg(TASK_COMMAND).args(arguments).env("CUDA_VISIBLE_DEVICES", "");
         return Err(command.exec().into());
     }
 
-    let (path, index) = match arguments {
-        [path] => (path, step::node_index()),
-        [path, option] if option == DIRECT_ARGUMENT => (path, Some(0)),
-        _ => return Err(Failure::usage(format!("usage: muster {TASK_COMMAND} DIRECTORY"))),
-    };
+    let index = if has_option(DIRECT_ARGUMENT) { Some(0) } else { step::node_index() };
     let Some((directory, index)) = JobDirectory::at(path.into()).zip(index) else {
         return Err(Failure::usage("only `muster run` starts this command, in a Slurm job"));
     };

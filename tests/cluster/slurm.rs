@@ -4,6 +4,7 @@ mod across_jobs;
 mod attempts;
 mod login;
 mod resources;
+mod sites;
 
 #[track_caller]
 fn contains(text: &str, part: &str) {

@@ -1,6 +1,7 @@
 //! A real Slurm with a login node and the compute nodes `n1` and `n2`, which share one home.
 //!
 //! `tests/scripts/slurm/site.sh` starts it in namespaces of its own, and explains its options.
+//! It runs the machine's Slurm, or that of the Debian suite which `MUSTER_TEST_SLURM` names.
 
 use std::cell::{Cell, RefCell};
 use std::fs;
@@ -12,13 +13,25 @@ use tempfile::TempDir;
 
 use crate::binary::{Outcome, muster_binary};
 use crate::manifest::script_path;
-use crate::python;
 use crate::skip::has_programs;
 use crate::wait::until;
+use crate::{cache, python};
 
 /// Runs the numbered commands that it is told to, in the project's folder.
 const SERVER: &str = "mkdir project; cd project; echo 0; while read -r n; do \
     bash ~/commands/$n >~/commands/$n.out 2>~/commands/$n.err </dev/null; echo $?; done";
+
+const SUITE_VARIABLE: &str = "MUSTER_TEST_SLURM";
+
+/// Returns a folder with the Slurm of a Debian suite.
+fn unpack(suite: &str) -> PathBuf {
+    let unpacked = cache::install(&format!("slurm-{suite}"), suite, |folder| {
+        let mut command = Command::new("sh");
+        command.arg(script_path("slurm/unpack.sh")).arg(suite).arg(folder);
+        command.output().map(|output| drop(Outcome::of(output).ok()))
+    });
+    unpacked.expect("sh runs")
+}
 
 /// A running site, on whose login node an ordinary user types commands.
 #[derive(Debug)]
@@ -36,6 +49,18 @@ impl SlurmSite {
     /// # Panics
     /// Panics if Slurm does not start.
     pub fn start(options: &[&str]) -> Option<Self> {
+        Self::of_suite(std::env::var(SUITE_VARIABLE).ok().as_deref(), options)
+    }
+
+    /// Like [`Self::start`], with Slurm 24.11 in place of the machine's.
+    ///
+    /// # Panics
+    /// Panics if Slurm cannot be downloaded, or does not start.
+    pub fn recent(options: &[&str]) -> Option<Self> {
+        Self::of_suite(Some(std::env::var(SUITE_VARIABLE).as_deref().unwrap_or("trixie")), options)
+    }
+
+    fn of_suite(suite: Option<&str>, options: &[&str]) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             crate::skip!(Machine, "needs root");
             return None;
@@ -44,7 +69,7 @@ impl SlurmSite {
             crate::skip!(Machine, "needs cgroup v1, with which Slurm 22.05 tracks processes");
             return None;
         }
-        if !has_programs(&["slurmctld", "slurmd", "sbatch", "munged", "bindfs", "ip"]) {
+        if !has_programs(&["slurmctld", "slurmd", "sbatch", "munged", "bindfs", "ip", "cc"]) {
             return None;
         }
 
@@ -62,6 +87,9 @@ impl SlurmSite {
 
         let mut command = Command::new("bash");
         command.arg(script_path("slurm/site.sh")).arg("--home").arg(home.path());
+        if let Some(suite) = suite {
+            command.arg("--slurm").arg(unpack(suite));
+        }
         command.arg("--program").arg(program).args(options).args(["bash", "-c", SERVER]);
         let mut site =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("bash runs");

@@ -18,8 +18,10 @@ use crate::exit::Failure;
 
 /// The hidden command that runs a node's daemons as a task of the job's step.
 pub const TASK_COMMAND: &str = "slurm-task";
-/// Its last argument if it was started without `srun`.
+/// Its option for a start without `srun`.
 pub const DIRECT_ARGUMENT: &str = "--direct";
+/// Its option for a job that may use all GPUs of its nodes, although Slurm names none.
+pub const ALL_GPUS_ARGUMENT: &str = "--all-gpus";
 
 /// Returns the error for daemons that cannot start.
 pub fn not_started(reason: impl std::fmt::Display) -> Failure {

@@ -7,7 +7,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Steps with this or a larger id are Slurm's own, such as the shell of `salloc`.
+/// Steps with this or a larger id are Slurm's own, such as a batch script or the shell of `salloc`.
+/// Slurm 26.05 writes their ids as negative numbers.
 const FIRST_RESERVED_STEP: u32 = 0xffff_fff0;
 
 /// The id of a Slurm job. Each index of an array has its own.
@@ -120,7 +121,8 @@ impl Allocation {
         }
         let Some(job) = number(variable, "SLURM_JOB_ID")? else { return Ok(None) };
 
-        let step = number(variable, "SLURM_STEP_ID")?.filter(|step| *step < FIRST_RESERVED_STEP);
+        let step = number::<i64>(variable, "SLURM_STEP_ID")?.and_then(|id| u32::try_from(id).ok());
+        let step = step.filter(|step| *step < FIRST_RESERVED_STEP);
         let rank = number(variable, "SLURM_PROCID")?;
         let task = step.zip(rank).map(|(step, rank)| TaskId { step, rank });
         let own_node = variable("SLURMD_NODENAME");
@@ -179,6 +181,8 @@ mod tests {
         for (more, key, nodes) in [
             ("", "7", 2),
             ("SLURM_STEP_ID=4294967290", "7", 2),
+            ("SLURM_STEP_ID=-5", "7", 2),
+            ("SLURM_STEP_ID=-6", "7", 2),
             ("SLURM_STEP_ID=1 SLURM_STEP_NUM_TASKS=4", "7-1-3", 1),
         ] {
             let allocation = read(&format!("{job} {more}")).unwrap().unwrap();

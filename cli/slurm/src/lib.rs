@@ -14,7 +14,7 @@ pub mod variables;
 
 pub use allocation::{Allocation, InvalidVariable, JobId, JobKey, TaskId, current_job, is_ignored};
 pub use command::CommandError;
-pub use details::{GpusPerNode, JobDetails};
+pub use details::{GpuOwner, GpusPerNode, JobDetails};
 pub use directory::{Attempt, JobDirectory, Stage};
 pub use queue::{JobState, Queue};
 pub use summaries::{JobRun, Summaries};

@@ -3,6 +3,7 @@
 //! At a preemption or a time limit, Slurm warns only the tasks of steps. The children of the batch
 //! script are killed at once.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::net::IpAddr;
 use std::process::Command;
@@ -11,20 +12,32 @@ use std::{fs, io};
 use muster_model::matches_any_pattern as matches_any;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::variables::HIDDEN_PREFIX;
+
 /// Variables that `srun` would take as options, although they are meant for the user's own steps.
+/// Since Slurm 23.11, `SLURM_CPUS_PER_TASK` cancels `--whole`.
 const OPTION_VARIABLES: &str = "SLURM_NTASKS* SLURM_NPROCS SLURM_GPUS SLURM_GPUS_PER_* \
-    SLURM_TRES_* SLURM_GPU_BIND SLURM_CPUS_PER_GPU SLURM_DISTRIBUTION SLURM_CPU_BIND* SLURM_HINT \
-    SLURM_LABELIO SLURM_STD* SLURM_EXACT SLURM_EXCLUSIVE SLURM_EXPORT_ENV SLURM_TIMELIMIT SRUN_*";
+    SLURM_TRES_* SLURM_GPU_BIND SLURM_CPUS_PER_* SLURM_DISTRIBUTION SLURM_CPU_BIND* SLURM_HINT \
+    SLURM_MEM_BIND* SLURM_LABELIO SLURM_STD* SLURM_EXACT SLURM_EXCLUSIVE SLURM_EXPORT_ENV \
+    SLURM_TIMELIMIT SRUN_*";
 
 /// Returns the command that runs `program` once on each node, with all of the job's resources.
 /// Its standard input goes to all tasks.
-pub fn command(nodes: u32, gpus_per_node: u32, program: &OsStr) -> Command {
+pub fn command(
+    nodes: u32,
+    gpus_per_node: u32,
+    other_resources: &BTreeMap<String, u64>,
+    program: &OsStr,
+) -> Command {
     let mut command = Command::new("srun");
-    for (name, _) in std::env::vars_os() {
-        if matches_any(OPTION_VARIABLES, &name.to_string_lossy()) {
-            command.env_remove(name);
+    for (name, value) in std::env::vars_os() {
+        if let Some(name) = name.to_str().filter(|name| matches_any(OPTION_VARIABLES, name)) {
+            command.env_remove(name).env(format!("{HIDDEN_PREFIX}{name}"), value);
         }
     }
+    // A rank that exceeds the memory must not take the daemons with it. Before 24.11, `srun` would
+    // refuse the option for this.
+    command.env("SLURM_OOM_KILL_STEP", "0");
 
     command.args([format!("--nodes={nodes}"), format!("--ntasks={nodes}")]);
     command.args(["--ntasks-per-node=1", "--overlap", "--whole", "--cpu-bind=none"]);
@@ -32,7 +45,10 @@ pub fn command(nodes: u32, gpus_per_node: u32, program: &OsStr) -> Command {
     // If Slurm stopped the other tasks when one ends, they would take that for the job's end.
     command.args(["--kill-on-bad-exit=0", "--no-kill", "--wait=0"]);
     if gpus_per_node > 0 {
-        command.arg(format!("--gres=gpu:{gpus_per_node}"));
+        // A step that names one generic resource inherits no other.
+        let mut resources = vec![format!("gpu:{gpus_per_node}")];
+        resources.extend(other_resources.iter().map(|(name, count)| format!("{name}:{count}")));
+        command.arg(format!("--gres={}", resources.join(",")));
     }
     command.arg(program);
     command

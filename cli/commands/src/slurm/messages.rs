@@ -30,6 +30,8 @@ pub enum FromTask {
     Listening { coordinator: String },
     /// The task's agent has a session with the coordinator.
     Connected,
+    /// The task's node has GPUs that it does not offer, because nothing has named them.
+    HiddenGpus,
     /// The task ends with an error.
     Failed { message: String },
 }

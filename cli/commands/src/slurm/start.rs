@@ -8,12 +8,14 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use muster_slurm::{Allocation, Attempt, GpusPerNode, JobDetails, Stage, step, variables};
+use muster_slurm::{
+    Allocation, Attempt, GpuOwner, GpusPerNode, JobDetails, Stage, step, variables,
+};
 use rustix::fs::{CWD, Mode, mkfifoat};
 
 use super::messages::{FromTask, ToTasks};
 use super::session::{LOCK_FILE, Session};
-use super::{DIRECT_ARGUMENT, TASK_COMMAND, not_started};
+use super::{ALL_GPUS_ARGUMENT, DIRECT_ARGUMENT, TASK_COMMAND, not_started};
 use crate::daemon::{Endpoint, host, last_lines, make_private};
 use crate::exit::Failure;
 use crate::output::{Spinner, print_message};
@@ -40,14 +42,30 @@ impl<E: Into<Failure>> From<E> for StartError {
 pub(super) fn start(session: &Session) -> Result<Endpoint, Failure> {
     let allocation = &session.allocation;
     let _spinner = Spinner::start(&format!("starting Muster on {}", allocation.node_list));
-    let gpus = begin_attempt(session)?;
+    let details = allocation.details().inspect_err(|error| {
+        print_message(format!(
+            "warning: Slurm's time limit is unknown, so a run is only saved when Slurm signals the \
+             job: {error}"
+        ));
+    });
+    let details = details.ok();
+    let gpus = gpus_per_node(allocation, details.as_ref())?;
+    begin_attempt(session, details.clone())?;
 
+    let owner = match &details {
+        _ if gpus > 0 || variables::has_named_gpus() => GpuOwner::Slurm,
+        // Hiding the GPUs is safe, and comes with a warning.
+        Some(details) => details.gpu_owner().unwrap_or(GpuOwner::Unknown),
+        None => GpuOwner::Unknown,
+    };
     let program = std::env::current_exe()?;
-    let directly = || launch(session, Command::new(&program), Some(DIRECT_ARGUMENT));
+    let directly = || launch(session, Command::new(&program), Some(DIRECT_ARGUMENT), owner);
     let started = if allocation.key.task.is_some() {
         directly()
     } else {
-        match launch(session, step::command(allocation.nodes, gpus, program.as_os_str()), None) {
+        let others = details.map(|details| details.other_resources).unwrap_or_default();
+        let srun = step::command(allocation.nodes, gpus, &others, program.as_os_str());
+        match launch(session, srun, None, owner) {
             Err(StartError::NoStep(reason)) if allocation.nodes == 1 && allocation.is_on_node => {
                 print_message(format!(
                     "warning: Muster starts without srun, so a run is not saved when Slurm \
@@ -76,27 +94,22 @@ fn is_own(recorded: &Attempt, allocation: &Allocation, details: Option<&JobDetai
     }
 }
 
-/// Records the current attempt in the job's directory. Returns the number of GPUs on each node.
-fn begin_attempt(session: &Session) -> Result<u32, Failure> {
-    let Session { allocation, directory, .. } = session;
-    let details = allocation.details().inspect_err(|error| {
-        print_message(format!(
-            "warning: Slurm's time limit is unknown, so a run is only saved when Slurm signals the \
-             job: {error}"
-        ));
-    });
-    let details = details.ok();
-    let gpus = match details.as_ref().map(|details| details.gpus) {
-        Some(GpusPerNode::Equal(count)) => count,
+fn gpus_per_node(allocation: &Allocation, details: Option<&JobDetails>) -> Result<u32, Failure> {
+    match details.map(|details| details.gpus) {
+        Some(GpusPerNode::Equal(count)) => Ok(count),
         Some(GpusPerNode::Unequal { fewest, most }) if allocation.key.task.is_none() => {
-            return Err(not_started(format!(
+            Err(not_started(format!(
                 "its nodes have from {fewest} to {most} GPUs, and all need the same number; ask \
                  for them with --gpus-per-node"
-            )));
+            )))
         }
-        _ => variables::gpus_on_node().unwrap_or(0),
-    };
+        _ => Ok(variables::gpus_on_node().unwrap_or(0)),
+    }
+}
 
+/// Records the current attempt in the job's directory.
+fn begin_attempt(session: &Session, details: Option<JobDetails>) -> Result<(), Failure> {
+    let Session { allocation, directory, .. } = session;
     let host = host::own_name();
     let mut stage = Stage::Starting;
     let mut is_announced = false;
@@ -121,7 +134,7 @@ fn begin_attempt(session: &Session) -> Result<u32, Failure> {
     let attempt =
         Attempt { cluster, restarts, host, nodes, node_list, details, stage, is_announced };
     directory.record(&attempt)?;
-    Ok(gpus)
+    Ok(())
 }
 
 /// Moves the files of an earlier job with the same id into a folder of their own.
@@ -148,6 +161,7 @@ fn launch(
     session: &Session,
     mut command: Command,
     option: Option<&str>,
+    gpu_owner: GpuOwner,
 ) -> Result<Endpoint, StartError> {
     let path = &session.directory.path;
     let input = session.input_path();
@@ -159,6 +173,7 @@ fn launch(
     let (output, writer) = io::pipe()?;
 
     command.arg(TASK_COMMAND).arg(path).args(option);
+    command.args((gpu_owner == GpuOwner::Job).then_some(ALL_GPUS_ARGUMENT));
     // In a group of its own, so that Ctrl-C does not reach it.
     command.process_group(0).stdin(input).stdout(writer).stderr(Stdio::from(File::create(&log)?));
     let program = command.get_program().display().to_string();
@@ -168,7 +183,7 @@ fn launch(
     // It holds this process's ends of both pipes.
     drop(command);
 
-    match wait_for_nodes(session, output) {
+    match wait_for_nodes(session, output, gpu_owner) {
         Ok(true) => {
             if let Err(error) = step::detach(child.id()) {
                 print_message(format!(
@@ -193,7 +208,11 @@ fn launch(
 
 /// Introduces the tasks to their coordinator. Returns whether all have connected before their
 /// output ended. A node's recorded state may be that of an earlier attempt, and does not count.
-fn wait_for_nodes(session: &Session, output: io::PipeReader) -> Result<bool, Failure> {
+fn wait_for_nodes(
+    session: &Session,
+    output: io::PipeReader,
+    gpu_owner: GpuOwner,
+) -> Result<bool, Failure> {
     let (sender, messages) = mpsc::channel();
     std::thread::spawn(move || {
         // A site's prolog may print other lines.
@@ -206,12 +225,22 @@ fn wait_for_nodes(session: &Session, output: io::PipeReader) -> Result<bool, Fai
 
     let deadline = Instant::now() + START_TIMEOUT;
     let mut missing = session.allocation.nodes;
+    let mut must_warn = gpu_owner == GpuOwner::Unknown;
     while missing > 0 {
         match messages.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(FromTask::Listening { coordinator }) => {
                 session.send(&ToTasks::Join { coordinator })?;
             }
             Ok(FromTask::Connected) => missing -= 1,
+            Ok(FromTask::HiddenGpus) => {
+                if std::mem::take(&mut must_warn) {
+                    print_message(
+                        "warning: the GPUs of the job's nodes are hidden, because Slurm has not \
+                         allocated them and other jobs may share the nodes; ask for whole nodes \
+                         with --exclusive, or select GPUs by exporting CUDA_VISIBLE_DEVICES",
+                    );
+                }
+            }
             Ok(FromTask::Failed { message }) => return Err(not_started(message)),
             Err(RecvTimeoutError::Disconnected) => return Ok(false),
             Err(RecvTimeoutError::Timeout) => {

@@ -73,7 +73,7 @@ pub(super) async fn submit(
     recording: &Recording,
 ) -> Result<Vec<api::Ref>, Failure> {
     warn_of_unused_tasks(session, args, &training);
-    warn_of_missing_gpus(session, &training)?;
+    warn_of_unused_resources(session, &training)?;
     let (ledger, _lock) = Ledger::lock(session)?;
     let (mut entry, earlier) = ledger.next(session, &identity(global, args, &training));
     let attachments = training.attachments.clone();
@@ -114,12 +114,33 @@ fn warn_of_unused_tasks(session: &Session, args: &Run, training: &TrainingSpec) 
     }
 }
 
-/// Warns if a node has found fewer GPUs than Slurm has allocated on it.
-fn warn_of_missing_gpus(session: &Session, training: &TrainingSpec) -> Result<(), Failure> {
-    let details = session.directory.attempt()?.and_then(|attempt| attempt.details);
-    // The tasks of `srun muster run` divide the job's GPUs among themselves.
-    if session.allocation.key.task.is_none()
-        && let Some(GpusPerNode::Equal(allocated)) = details.map(|details| details.gpus)
+/// Warns if the nodes offer less than Slurm has allocated.
+fn warn_of_unused_resources(session: &Session, training: &TrainingSpec) -> Result<(), Failure> {
+    // The tasks of `srun muster run` divide the job's resources among themselves.
+    if session.allocation.key.task.is_some() {
+        return Ok(());
+    }
+    let Some(details) = session.directory.attempt()?.and_then(|attempt| attempt.details) else {
+        return Ok(());
+    };
+    if details.is_heterogeneous {
+        print_message(format!(
+            "warning: the Slurm job is heterogeneous, and Muster uses only its first component, on \
+             {}; to train on all nodes, ask for them in one component",
+            session.allocation.node_list
+        ));
+    }
+    if let Some(&allocated) = details.cpus.values().min()
+        && let Some(found) = training.node_sizes.iter().map(|node| node.cores).min()
+        && found < allocated
+    {
+        print_message(format!(
+            "warning: the Slurm job has {allocated} CPUs on each node, but Muster gets {found}; \
+             step.log in {} may say why",
+            session.directory.path.display()
+        ));
+    }
+    if let GpusPerNode::Equal(allocated) = details.gpus
         && let Some(found) = training.node_sizes.iter().map(|node| node.gpus).min()
         && found < u64::from(allocated)
     {
