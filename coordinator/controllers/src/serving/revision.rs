@@ -35,7 +35,7 @@ pub(super) struct Revision {
     pub(super) pins: Vec<ModelPin>,
     /// Always true once the state is migrated. A leader of the previous release needs it.
     #[serde(default)]
-    has_current_results: bool,
+    pub(super) has_current_results: bool,
     /// The version of their Secrets. Replicas that fail are replaced when it changes, without
     /// waiting for their backoff.
     #[serde(default)]
