@@ -7,7 +7,7 @@ from test_reference import ROOT, find, parse
 
 from muster import _CLIENT_NAMES as CLIENT_NAMES
 
-RELEASED = (ROOT / "tests/released/0.6/python-api.txt").read_text(encoding="utf-8")
+RELEASED = (ROOT / "tests/released/0.7/python-api.txt").read_text(encoding="utf-8")
 # Stands for the default of a parameter that has none.
 REQUIRED = object()
 

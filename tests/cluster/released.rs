@@ -4,6 +4,7 @@
 mod data_of_0_4;
 mod data_of_0_5;
 mod data_of_0_6;
+mod data_of_0_7;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,14 +18,20 @@ use crate::slots::{
     allow_preemption, holder, kill_holder, offer_slots, release, submit, urgent, with_slots,
 };
 
+/// The release whose commands, flags, metrics and resources must still exist.
+const LAST_RELEASE: &str = "0.7";
+
 /// Returns the path of a file that `version` left behind; see `tests/released/README.md`.
 fn released_file(version: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(version).join(name)
 }
 
+fn read(path: impl AsRef<Path>) -> String {
+    std::fs::read_to_string(path).expect("the file exists")
+}
+
 fn read_json(path: &Path) -> Value {
-    let text = std::fs::read_to_string(path).expect("the file exists");
-    serde_json::from_str(&text).expect("the file holds JSON")
+    serde_json::from_str(&read(path)).expect("the file holds JSON")
 }
 
 /// Whether a field may differ between two versions of the object that has it.
@@ -168,6 +175,41 @@ fn changed_output(instance: &Instance, version: &str, command: &str, file: &str)
     found
 }
 
+/// Compares the objects, and the output of commands, with what `version` showed.
+fn changes(instance: &Instance, version: &str, commands: &[(&str, &str)]) -> Vec<String> {
+    let mut found = changed_objects(instance, version);
+    for (command, file) in commands {
+        found.extend(changed_output(instance, version, command, file));
+    }
+    found.retain(|difference| !is_of_another_place(instance, difference));
+    found
+}
+
+/// Compares the records of the data on nodes with what `version` showed.
+fn changed_disks(instance: &Instance, version: &str) -> Vec<String> {
+    let mut found = changed_output(instance, version, "disk list --cluster", "disk.json");
+    // Sizes depend on the file system.
+    found.retain(|difference| difference.contains(".data") && !difference.contains(".size:"));
+    found
+}
+
+/// Opens the data of 0.5 or later on a node like the one that wrote it.
+fn open_runs_of(version: &str) -> Instance {
+    let flags = ["--node-name", "node-1", "--capacity", "cpu=8,nvidia.com/gpu=2"];
+    let instance = open_data_of(version, &flags);
+    instance.wait_for_node();
+    instance
+}
+
+/// Starts a coordinator from the backup that `version` wrote.
+fn restore_backup_of(version: &str) -> Instance {
+    let mut instance = Instance::new();
+    instance.muster(&["restore", &released_file(version, "state.backup").to_string_lossy()]).ok();
+    instance.start(Role::Coordinator);
+    instance.wait_until_ready();
+    instance
+}
+
 /// Opens the data of 0.2 to 0.4 on a node like the one that wrote it.
 fn open_team_data_of(version: &str) -> Instance {
     open_data_of(version, &["--node-name", "vm", "--capacity", "cpu=8,nvidia.com/gpu=2"])
@@ -253,6 +295,16 @@ fn data_of_0_3_opens_whole_and_its_work_continues() {
     continue_queues_and_pipelines(&instance, "0.3");
 }
 
+#[test]
+fn the_backups_of_0_1_to_0_3_have_all_objects() {
+    for version in ["0.1", "0.2", "0.3"] {
+        let instance = restore_backup_of(version);
+        let mut found = changes(&instance, version, &[]);
+        found.retain(|difference| !difference.contains(".spec.restartPolicy: "));
+        assert_eq!(found, [""; 0], "{version}: {found:#?}");
+    }
+}
+
 /// Runs the pipeline from its cache, and lets the experiment and the queued jobs finish.
 fn continue_queues_and_pipelines(instance: &Instance, version: &str) {
     let pipeline = released_file(version, "pipeline.yaml");
@@ -295,10 +347,10 @@ fn the_services_and_notebooks_of_0_3_and_0_4_start_again() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "mounting the notebook's home needs root");
     }
-    start_service_and_notebook(&open_team_data_of("0.3"), "0.3");
+    start_service_and_notebook(&open_team_data_of("0.3"));
 
     let instance = open_team_data_of("0.4");
-    start_service_and_notebook(&instance, "0.4");
+    start_service_and_notebook(&instance);
     assert_eq!(predict(&instance, "stored", "stored"), "first");
     in_team(&instance, &["model", "alias", "words", "live", "2"]);
     until("the service follows the alias", || {
@@ -314,12 +366,11 @@ fn predict(instance: &Instance, route: &str, model: &str) -> Value {
     Outcome::of(curl.output().expect("curl runs")).ok().json()["predictions"][0].take()
 }
 
-fn start_service_and_notebook(instance: &Instance, version: &str) {
+fn start_service_and_notebook(instance: &Instance) {
     assert_eq!(predict(instance, "prev-echo-predictor", "echo"), "two");
     assert_eq!(predict(instance, "latest-echo-predictor", "echo"), "three");
     let metrics = instance.get_http("/metrics").expect("metrics are served");
-    let released =
-        std::fs::read_to_string(released_file(version, "metrics.txt")).expect("it exists");
+    let released = read(released_file(LAST_RELEASE, "metrics.txt"));
     for line in released.lines() {
         assert!(metrics.contains(line), "{line} is missing");
     }
@@ -331,33 +382,9 @@ fn start_service_and_notebook(instance: &Instance, version: &str) {
 }
 
 #[test]
-fn commands_flags_defaults_and_metrics_of_0_2_still_exist() {
-    check_commands_and_metrics("0.2");
-}
-
-#[test]
-fn commands_flags_defaults_and_metrics_of_0_3_still_exist() {
-    check_commands_and_metrics("0.3");
-}
-
-#[test]
-fn commands_flags_defaults_and_metrics_of_0_4_still_exist() {
-    check_commands_and_metrics("0.4");
-}
-
-#[test]
-fn commands_flags_defaults_and_metrics_of_0_5_still_exist() {
-    check_commands_and_metrics("0.5");
-}
-
-#[test]
-fn commands_flags_defaults_and_metrics_of_0_6_still_exist() {
-    check_commands_and_metrics("0.6");
-}
-
-fn check_commands_and_metrics(version: &str) {
+fn the_commands_flags_defaults_and_metrics_of_the_last_release_still_exist() {
     let mut missing = Vec::new();
-    let commands = read_json(&released_file(version, "commands.json"));
+    let commands = read_json(&released_file(LAST_RELEASE, "commands.json"));
     for (command, fragments) in commands.as_object().expect("an object") {
         let output = muster().args(command.split_whitespace()).arg("--help").output();
         let help = Outcome::of(output.expect("muster runs")).ok().stdout;
@@ -367,14 +394,24 @@ fn check_commands_and_metrics(version: &str) {
         missing.extend(absent.map(|fragment| format!("muster {command}: {fragment}")));
     }
     let metrics = Instance::up().get_http("/metrics").expect("metrics are served");
-    let released =
-        std::fs::read_to_string(released_file(version, "metrics.txt")).expect("it exists");
+    let released = read(released_file(LAST_RELEASE, "metrics.txt"));
     // These appear after a request and a placement, so the test of the service checks them.
     let appear_later = ["muster_gateway_", "muster_scheduler_wait_seconds"];
     let expected =
         released.lines().filter(|line| !appear_later.iter().any(|name| line.contains(name)));
     missing.extend(expected.filter(|line| !metrics.contains(line)).map(str::to_owned));
     assert_eq!(missing, [""; 0], "{missing:#?}");
+}
+
+#[test]
+fn the_resources_and_short_names_of_the_last_release_still_exist() {
+    let shown = Instance::new().muster(&["api-resources"]).ok().stdout;
+    let rows: Vec<Vec<&str>> = shown.lines().map(|row| row.split_whitespace().collect()).collect();
+    for released in read(released_file(LAST_RELEASE, "api-resources.txt")).lines() {
+        let has_all_cells =
+            |row: &Vec<&str>| released.split_whitespace().all(|it| row.contains(&it));
+        assert!(rows.iter().any(has_all_cells), "{released} is missing from\n{shown}");
+    }
 }
 
 #[test]

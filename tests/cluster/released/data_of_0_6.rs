@@ -2,13 +2,9 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
-
-use muster_tests::{Instance, Role};
 
 use super::{
-    changed_objects, changed_output, in_team, is_of_another_place, open_data_of, released_file,
-    run_in,
+    changed_disks, changes, in_team, open_runs_of, read, released_file, restore_backup_of, run_in,
 };
 
 const VERSION: &str = "0.6";
@@ -16,35 +12,13 @@ const VERSION: &str = "0.6";
 const WEIGHTS: [(&str, &str); 3] =
     [("train@1", "3.5000"), ("train@2", "2.3125"), ("train@4", "3.3896")];
 
-fn open() -> Instance {
-    let flags = ["--node-name", "node-1", "--capacity", "cpu=8,nvidia.com/gpu=2"];
-    let instance = open_data_of(VERSION, &flags);
-    instance.wait_for_node();
-    instance
-}
-
-fn read(path: impl AsRef<Path>) -> String {
-    fs::read_to_string(path).unwrap()
-}
-
-/// Compares the objects and the output of commands with what 0.6 showed.
-fn changes(instance: &Instance, commands: &[(&str, &str)]) -> Vec<String> {
-    let mut found = changed_objects(instance, VERSION);
-    for (command, file) in commands {
-        found.extend(changed_output(instance, VERSION, command, file));
-    }
-    found.retain(|difference| !is_of_another_place(instance, difference));
-    found
-}
-
 #[test]
 fn it_opens_whole() {
-    let instance = open();
-    let mut found = changed_output(&instance, VERSION, "disk list --cluster", "disk.json");
-    // Sizes depend on the file system.
-    found.retain(|difference| difference.contains(".data") && !difference.contains(".size:"));
+    let instance = open_runs_of(VERSION);
+    let mut found = changed_disks(&instance, VERSION);
     found.extend(changes(
         &instance,
+        VERSION,
         &[
             ("get runs", "runs.json"),
             ("describe train@1", "describe-train-1.json"),
@@ -62,7 +36,7 @@ fn it_opens_whole() {
 
 #[test]
 fn its_kept_copies_and_its_code_can_be_fetched() {
-    let instance = open();
+    let instance = open_runs_of(VERSION);
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     for (run, weights) in WEIGHTS {
@@ -82,13 +56,11 @@ fn its_kept_copies_and_its_code_can_be_fetched() {
 
 #[test]
 fn its_backup_has_the_same_objects_runs_and_findings() {
-    let mut instance = Instance::new();
-    instance.muster(&["restore", &released_file(VERSION, "state.backup").to_string_lossy()]).ok();
-    instance.start(Role::Coordinator);
-    instance.wait_until_ready();
+    let instance = restore_backup_of(VERSION);
 
     let mut found = changes(
         &instance,
+        VERSION,
         &[
             ("get runs", "runs.json"),
             ("model list", "models.json"),
@@ -105,7 +77,7 @@ fn its_backup_has_the_same_objects_runs_and_findings() {
 #[test]
 #[ignore = "verify: needs Python 3.11 or newer"]
 fn its_runs_can_be_repeated_and_its_suspended_job_continues() {
-    let instance = open();
+    let instance = open_runs_of(VERSION);
     for (run, weights) in [WEIGHTS[0], WEIGHTS[2]] {
         let folder = tempfile::tempdir().unwrap();
         run_in(&instance, folder.path(), &format!("run --from {run} --name again --no-install"));
@@ -121,21 +93,10 @@ fn its_runs_can_be_repeated_and_its_suspended_job_continues() {
 
 #[test]
 fn the_numbers_of_its_runs_are_not_given_again() {
-    let instance = open();
+    let instance = open_runs_of(VERSION);
     in_team(&instance, &["delete", "train"]);
     let folder = tempfile::tempdir().unwrap();
     run_in(&instance, folder.path(), "run --name train --no-install -- true");
     let runs = in_team(&instance, &["get", "runs", "-o", "json"]).json();
     assert_eq!(runs["items"][0]["run"], "train@5");
-}
-
-#[test]
-fn its_resources_and_short_names_still_exist() {
-    let shown = Instance::new().muster(&["api-resources"]).ok().stdout;
-    let rows: Vec<Vec<&str>> = shown.lines().map(|row| row.split_whitespace().collect()).collect();
-    for released in read(released_file(VERSION, "api-resources.txt")).lines() {
-        let has_all_cells =
-            |row: &Vec<&str>| released.split_whitespace().all(|it| row.contains(&it));
-        assert!(rows.iter().any(has_all_cells), "{released} is missing from\n{shown}");
-    }
 }
