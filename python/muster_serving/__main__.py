@@ -15,7 +15,6 @@ from .arguments import warn_of_ignored
 from .listener import serve
 from .model import summary
 from .model_version import version_of
-from .revision import RESULTS_VARIABLE
 
 # The module that loads each format, and the package whose version matters.
 _FORMATS = {
@@ -53,7 +52,7 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
     parser.add_argument(
         "--results",
         choices=["kserve", "library"],
-        default=os.environ.get(RESULTS_VARIABLE, "kserve"),
+        default=os.environ.get("MUSTER_MODEL_RESULTS", "kserve"),
         help="whose result to give where KServe's server and the model's library differ",
     )
     parser.add_argument("--predictor_host")
@@ -65,9 +64,6 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
     options, rest = parser.parse_known_args()
     if options.format not in (*_FORMATS, *_LANGUAGE_SERVERS, "python"):
         parser.error(f"unknown format {options.format}")
-    if options.results == "0.3":
-        # A revision that version 0.3 has created keeps the form of its answers.
-        options.results = "library" if options.format == "huggingface" else "kserve"
     return options, rest
 
 

@@ -16,7 +16,6 @@ from . import column_types
 from .column_transformer import Shortcut
 from .estimator_schema import Schema, is_instance
 from .model import Array, Model, Objects, Options, RequestError, Spec, Tensors, Values, summary
-from .revision import is_of_0_3
 from .table import Columns, Layout, as_floats, as_matrix, has_text, is_null, read_array, unordered
 from .whole_numbers import WholeNumbers
 
@@ -93,7 +92,7 @@ class Estimator(Model):
         columns, is_named = self._layout.read(values)
         if not schema.names:
             columns = dict(zip(schema.columns, columns.values()))
-        # As in version 0.3, lists with text reach the model with the types of their JSON.
+        # Lists with text reach the model with the types of their JSON.
         has_types = not is_named and has_text(columns)
         return self._predict_table(columns, bool(schema.names), options, has_types)
 
@@ -143,9 +142,7 @@ class Estimator(Model):
         self, columns: Columns, is_frame: bool, options: Options, has_types: bool = False
     ) -> Tensors:
         self._check_types(columns)
-        # Version 0.3 gave a model all numbers as floats, except in lists with text.
-        gets_floats = is_of_0_3() and not has_types
-        calls_own_code = is_frame and self._schema.has_own_code and not gets_floats
+        calls_own_code = is_frame and self._schema.has_own_code
         keeps_integers = calls_own_code or column_types.has_large_integers(columns)
 
         if self._shortcut and not keeps_integers:
@@ -279,7 +276,7 @@ class Estimator(Model):
                     raise
 
         # Own code may select columns by name or by position.
-        if isinstance(values, Objects) and not is_of_0_3():
+        if isinstance(values, Objects):
             return self._predict_objects(values, options)
         columns = Layout().read(values).columns
         try:

@@ -17,7 +17,6 @@ from .arguments import Argument, split, values_of, warn_of_ignored
 from .language_adapter import SETTINGS_VARIABLE, Settings, TransformersAdapter, VllmAdapter
 from .listener import socket_path
 from .model import summary
-from .revision import is_of_0_3
 from .transformers_folder import Folder, read_json
 from .transformers_serve import MEDIA, NO_REASONING, OTHER_EFFORT, SAMPLING
 
@@ -47,10 +46,6 @@ def serve(options: argparse.Namespace, rest: list[str]) -> None:
 
 def refuse_vllm_options(words: list[str]) -> None:
     """Repeats the check of admission, which cannot always tell which server will run."""
-    # A revision of 0.3 ran with a warning, and must survive the upgrade.
-    if is_of_0_3():
-        return
-
     refused = Path(__file__).with_name("vllm_options.txt").read_text().splitlines()
     for argument in split(words):
         if argument.name and argument.name.partition(".")[0] in refused:

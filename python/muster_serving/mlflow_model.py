@@ -31,7 +31,6 @@ from .model import (
     summary,
     to_array,
 )
-from .revision import is_of_0_3
 from .table import MAX_EXACT_FLOAT, Columns, Layout, as_floats, is_null, read_array
 
 _OUTPUT = "output-1"
@@ -72,7 +71,6 @@ class _Pyfunc(Model):
         names = list(self._types)
         self._layout = Layout(names, len(names) or None, optional, binary, follows_kserve)
         self._trained_names = [] if self._schema else _trained_names(self._model)
-        self._is_of_0_3 = is_of_0_3()
 
     def predict(self, values: Values, options: Options) -> Tensors:
         if not self._schema:
@@ -84,7 +82,7 @@ class _Pyfunc(Model):
 
         columns, is_named = self._layout.read(values)
         # A matrix may have one type for all its columns, and is converted.
-        if is_named and not self._is_of_0_3:
+        if is_named:
             self._check_numbers(columns)
         rows = values.rows if isinstance(values, Objects) else ()
         if not (options.has_instances and self._layout.optional):
@@ -174,7 +172,7 @@ class _Pyfunc(Model):
         return as_floats(name, cells)
 
     def _predict_without_signature(self, values: Values, options: Options) -> Tensors:
-        if options.is_split and _is_table(values.get("")) and not self._is_of_0_3:
+        if options.is_split and _is_table(values.get("")):
             unnamed = Layout().read(values).columns.items()
             typed = [column_types.infer(name, cells, True) for name, cells in unnamed]
             return self._call(pandas.DataFrame(dict(enumerate(typed))), options)
@@ -192,7 +190,7 @@ class _Pyfunc(Model):
         def predict(part: Columns) -> Tensors:
             typed = {}
             for name, cells in part.items():
-                typed[name] = column_types.infer(name, cells, keeps_integers=not self._is_of_0_3)
+                typed[name] = column_types.infer(name, cells, keeps_integers=True)
             return self._call(pandas.DataFrame(typed), options)
 
         if options.has_instances and (types := column_types.row_types(columns)):

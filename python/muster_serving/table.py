@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from .model import Array, Objects, RequestError, Values
-from .revision import is_of_0_3
 from .v1 import read_objects
 
 Columns = dict[str, list[Any]]
@@ -171,7 +170,7 @@ class Layout:
             )
 
         names = _by_number(values, _LIGHTGBM_NAME, 0)
-        if not names and isinstance(values, Objects) and len(values) > 1 and not is_of_0_3():
+        if not names and isinstance(values, Objects) and len(values) > 1:
             names = _by_number(values, _NUMBERED, 0) or _by_number(values, _NUMBERED, 1)
             if not names:
                 raise unordered(values)

@@ -84,14 +84,10 @@ def test_an_adapter_gets_the_name_of_the_service(tmp_path):
     assert built.names == ["chat", "chat-base", "sql"]
 
 
-def test_other_servers_refuse_the_options_of_vllm_except_in_a_revision_of_0_3(monkeypatch):
-    monkeypatch.delenv("MUSTER_MODEL_RESULTS", raising=False)
+def test_other_servers_refuse_the_options_of_vllm():
     language.refuse_vllm_options(["--workers", "2"])
     with pytest.raises(ValueError, match="needs vLLM"):
         language.refuse_vllm_options(["--hf_overrides.rope_theta=1"])
-
-    monkeypatch.setenv("MUSTER_MODEL_RESULTS", "0.3")
-    language.refuse_vllm_options(["--hf_overrides.rope_theta=1"])
 
 
 def call_vllm(monkeypatch, path, body, has_adapter=False):

@@ -145,31 +145,6 @@ def test_a_number_for_a_text_category_is_refused_behind_a_step_that_imputes(serv
     assert "plan are text" in server.refusal([{"age": 1, "store": 10, "plan": 10115}])
 
 
-class SumOfRow:
-    """A model that needs an array, because iterating over a DataFrame yields its names."""
-
-    def fit(self, rows, target):
-        return self
-
-    def predict(self, rows):
-        return np.array([row[0] + 2 * row[1] for row in rows])
-
-
-def test_a_revision_of_0_3_takes_keys_in_their_order_and_whole_numbers_as_floats(
-    serve, monkeypatch
-):
-    monkeypatch.setenv("MUSTER_MODEL_RESULTS", "0.3")
-    table = NUMBERS.set_axis(["x2", "x1"], axis=1)
-    for model in Ridge(), xgboost.XGBRegressor(), SumOfRow():
-        server = serve(model.fit(table.to_numpy(), TARGET))
-        assert_close(server.predict(objects(table)), model.predict(table.to_numpy()))
-
-    floats = NUMBERS.astype(float)
-    model = make_pipeline(FunctionTransformer(overflow), Ridge()).fit(floats, TARGET)
-    assert_close(serve(model).predict(objects(NUMBERS)), model.predict(floats))
-    assert_close(serve(model).infer(NUMBERS), model.predict(floats))
-
-
 def test_a_single_key_needs_no_order(serve):
     ages = NUMBERS[["age"]]
     model = Ridge().fit(ages.to_numpy(), TARGET)

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 
 use crate::child::TaskError;
 use crate::content::{Content, Extent, Files, MAX_FILES};
-use crate::inspect::{self, inspect_by};
+use crate::inspect::{self};
 use crate::settings::Settings;
 use crate::task::{Destination, Purpose, Remote, Report, Task};
 pub(crate) use archive::is_archive;
@@ -202,7 +202,7 @@ fn execute(task: Task) -> Result<Value, Error> {
             io::copy(&mut io::stdin().lock(), &mut io::sink())?;
             Value::Null
         }
-        Task::Inspect { path, format, rules } => json!(inspect_by(rules, &path, format)?),
+        Task::Inspect { path, format } => json!(inspect::inspect(&path, format)?),
     })
 }
 

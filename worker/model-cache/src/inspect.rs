@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::format::Format;
-use choice::{Candidate, choice_of_0_3, choose};
+use choice::{Candidate, choose};
 pub use companions::companions;
 pub(crate) use libraries::Libraries;
-use muster_pickles::{ends, find};
+use muster_pickles::find;
 pub(crate) use transformers::{BaseWeights, Transformers};
 
 const MAX_DEPTH: usize = 4;
@@ -48,23 +48,7 @@ pub(crate) enum Error {
     Ambiguous(String),
 }
 
-/// How the model and its packages are chosen.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Rules {
-    Current,
-    /// For a revision that version 0.3 has created, which must keep loading.
-    Of0_3,
-}
-
 pub(crate) fn inspect(root: &Path, wanted: Option<Format>) -> Result<Inspection, Error> {
-    inspect_by(Rules::Current, root, wanted)
-}
-
-pub(crate) fn inspect_by(
-    rules: Rules,
-    root: &Path,
-    wanted: Option<Format>,
-) -> Result<Inspection, Error> {
     if wanted == Some(Format::Python) {
         // The user's code knows which files it needs.
         let libraries = Libraries::of(Format::Python, root)?;
@@ -96,17 +80,9 @@ pub(crate) fn inspect_by(
         return Err(no_model(root, &files, wanted, &all));
     }
 
-    let earlier = if rules == Rules::Of0_3 { choice_of_0_3(&candidates) } else { None };
-    let best = match earlier {
-        Some(earlier) => earlier,
-        None => choose(&candidates, wanted.is_some())
-            .map_err(|models| Error::Ambiguous(names(root, &models)))?,
-    };
-    let libraries = match (rules, best.format) {
-        // It has loaded without its folder's requirements, which may be impossible to install.
-        (Rules::Of0_3, Format::Sklearn) => Libraries::of_pickle(&ends(&best.file)?, None),
-        _ => Libraries::of(best.format, &best.file)?,
-    };
+    let best = choose(&candidates, wanted.is_some())
+        .map_err(|models| Error::Ambiguous(names(root, &models)))?;
+    let libraries = Libraries::of(best.format, &best.file)?;
     Ok(Inspection { format: best.format, path: best.path().to_owned(), libraries })
 }
 
@@ -265,17 +241,13 @@ mod tests {
     use super::*;
 
     fn choose(files: &[(&str, &str)], format: Option<Format>) -> String {
-        choose_by(Rules::Current, files, format)
-    }
-
-    fn choose_by(rules: Rules, files: &[(&str, &str)], format: Option<Format>) -> String {
         let root = tempfile::tempdir().unwrap();
         for (name, content) in files {
             let path = root.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, content).unwrap();
         }
-        match inspect_by(rules, root.path(), format) {
+        match inspect(root.path(), format) {
             Ok(found) => {
                 let path = found.path.strip_prefix(root.path()).unwrap();
                 format!("{} {}", found.format.name(), path.display())
@@ -334,32 +306,6 @@ mod tests {
         assert_eq!(choose(&[("net.onnx", ""), ("old/a.onnx", "")], None), "onnx net.onnx");
         assert_eq!(choose(&[("fit.pkl", ""), ("old/fit.pkl", "")], None), "sklearn fit.pkl");
         assert_eq!(choose(&[("model.pkl", ""), ("model.v1.pkl", "")], None), "sklearn model.pkl");
-    }
-
-    #[test]
-    fn a_revision_of_0_3_keeps_its_model_unless_that_may_be_a_scaler() {
-        let trees = r#"{"learner":{}}"#;
-        for (files, expected) in [
-            ([("model.pkl", ""), ("model.onnx", "")], "onnx model.onnx"),
-            ([("fit.pkl", ""), ("fit.json", trees)], "sklearn fit.pkl"),
-            ([("net.onnx", ""), ("labels.pkl", "")], "onnx net.onnx"),
-            ([("final.pkl", ""), ("old/model.pkl", "")], "sklearn final.pkl"),
-            ([("scaler.pkl", ""), ("model.json", trees)], "xgboost model.json"),
-            ([("scaler.pkl", ""), ("trees.json", trees)], "it holds several models"),
-        ] {
-            let answer = choose_by(Rules::Of0_3, &files, None);
-            assert!(answer.starts_with(expected), "{files:?}: {answer}");
-        }
-    }
-
-    #[test]
-    fn a_revision_of_0_3_does_not_get_the_requirements_beside_its_pickle() {
-        let root = tempfile::tempdir().unwrap();
-        fs::write(root.path().join("model.pkl"), "").unwrap();
-        fs::write(root.path().join("requirements.txt"), "pywin32").unwrap();
-        let packages = |rules| inspect_by(rules, root.path(), None).unwrap().libraries.packages;
-        assert_eq!(packages(Rules::Current), ["pywin32"]);
-        assert_eq!(packages(Rules::Of0_3), [""; 0]);
     }
 
     #[test]

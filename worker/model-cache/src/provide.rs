@@ -25,7 +25,7 @@ pub use self::local::InPlaceModel;
 use crate::child::{Child, TaskError};
 use crate::content::Content;
 use crate::format::Format;
-use crate::inspect::{BaseWeights, Inspection, Rules};
+use crate::inspect::{BaseWeights, Inspection};
 use crate::language::VLLM_CUDA;
 use crate::server::{self, Request};
 use crate::store::{CacheLock, Store};
@@ -265,7 +265,6 @@ impl<'a> Provider<'a> {
             let task = Task::Inspect {
                 path: located.path.iter().chain(inside).collect(),
                 format: request.format,
-                rules: request.rules,
             };
             let child = self.child(located.rights.clone(), format!("reading the model {uri}"));
             let mut inspection: Inspection = child.run(&task).map_err(unusable)?;
@@ -354,11 +353,7 @@ impl<'a> Provider<'a> {
             ModelSource { revision: adapter.revision.clone(), ..ModelSource::at(uri, location) };
         let located = self.obtain(spec, &base, true)?;
 
-        let task = Task::Inspect {
-            path: located.path.clone(),
-            format: Some(Format::HuggingFace),
-            rules: Rules::Current,
-        };
+        let task = Task::Inspect { path: located.path.clone(), format: Some(Format::HuggingFace) };
         let child = self.child(located.rights.clone(), format!("reading the model {}", base.uri));
         let unusable = |source| Error::Unusable { uri: base.uri.clone(), source };
         let inspection = child.run(&task).map_err(unusable)?;

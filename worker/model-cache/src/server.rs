@@ -12,7 +12,7 @@ use muster_model::{ContainerSpec, EnvSource, EnvVar, MODEL_SERVER_IMAGE, PodSpec
 use muster_pickles::package_name;
 
 use crate::format::Format;
-use crate::inspect::{Inspection, Rules};
+use crate::inspect::Inspection;
 use crate::language::{Engine, VLLM_CUDA, argument_for_vllm, names_file_in};
 use crate::predictor;
 use crate::provide::Error;
@@ -20,8 +20,6 @@ use crate::store::Store;
 
 /// The prefix of the names under which the image map has an environment for each format.
 const ENVIRONMENT_PREFIX: &str = "muster.dev/servers";
-/// The controller sets it to `0.3` for revisions that were created by version 0.3.
-const RESULTS_VARIABLE: &str = "MUSTER_MODEL_RESULTS";
 const SERVER_PACKAGE: &str = "muster_serving";
 const SERVER_MODULES: &str =
     "argparse, asyncio, concurrent.futures.thread, http, httptools, numpy, orjson, uvloop";
@@ -61,7 +59,6 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "plain_predictor.py",
     "predictor.py",
     "protobuf.py",
-    "revision.py",
     "runner.py",
     "sentence_model.py",
     "table.py",
@@ -137,7 +134,6 @@ pub(crate) struct Request {
     pub(crate) inside: PathBuf,
     /// `None` lets the files decide.
     pub(crate) format: Option<Format>,
-    pub(crate) rules: Rules,
     has_gpu: bool,
 }
 
@@ -170,11 +166,8 @@ impl Request {
         let has_gpu = pod.gpu_share.is_some()
             || container.limits.iter().any(|(name, amount)| name.is_nvidia_device() && amount > 0);
 
-        let of_0_3 =
-            EnvVar { name: RESULTS_VARIABLE.into(), source: EnvSource::Value("0.3".into()) };
-        let rules = if container.env.contains(&of_0_3) { Rules::Of0_3 } else { Rules::Current };
         let volume = volume.to_owned();
-        Ok(Some(Self { container: index, volume, inside, format, rules, has_gpu }))
+        Ok(Some(Self { container: index, volume, inside, format, has_gpu }))
     }
 
     pub(crate) fn may_use_transformers(&self) -> bool {

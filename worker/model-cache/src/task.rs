@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::content::Extent;
 use crate::format::Format;
-use crate::inspect::{BaseWeights, Rules};
+use crate::inspect::BaseWeights;
 use crate::settings::Settings;
 
 /// The first line of the child's standard input, which keeps credentials out of its arguments.
@@ -30,7 +30,7 @@ pub(crate) enum Task {
     /// Unpacks the tar archive that follows on standard input.
     Receive { to: Destination },
     /// Answered with a [`crate::inspect::Inspection`]. Without a format, the files decide.
-    Inspect { path: PathBuf, format: Option<Format>, rules: Rules },
+    Inspect { path: PathBuf, format: Option<Format> },
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -1,6 +1,5 @@
 //! Chooses one of the models in a folder, unless that would be a guess.
 
-use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
 use super::without_compression;
@@ -95,22 +94,4 @@ pub(super) fn choose(
         ([only], _) | (_, [only]) => Ok(only),
         _ => Err(models.iter().map(|model| model.path().to_owned()).collect()),
     }
-}
-
-/// Returns the model that version 0.3 has served, unless that is a pickle beside another library's
-/// model of another name. Such a pickle is usually its scaler.
-pub(super) fn choice_of_0_3(candidates: &[Candidate]) -> Option<&Candidate> {
-    let rank = |model: &Candidate| {
-        let version = model.version().map(|(number, _)| number);
-        let is_usual_name = model.file.file_stem().is_some_and(|stem| stem == "model");
-        (model.file.components().count(), model.format, Reverse(version), !is_usual_name)
-    };
-    let best = candidates.iter().min_by_key(|model| rank(model))?;
-    let equals = candidates.iter().filter(|other| rank(other) == rank(best)).count();
-
-    let is_rival = |other: &Candidate| {
-        !matches!(other.format, Format::Sklearn | Format::Alibi) && other.stem() != best.stem()
-    };
-    let may_be_scaler = best.format == Format::Sklearn && candidates.iter().any(is_rival);
-    (equals == 1 && !may_be_scaler).then_some(best)
 }
