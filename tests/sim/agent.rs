@@ -274,7 +274,7 @@ impl Agent {
             address: format!("10.0.0.{}", self.index),
             capacity: self.broken_gpus.offer(&self.capacity),
             labels: BTreeMap::from([(muster_model::annotations::SERVICES.into(), "true".into())]),
-            version: "0".into(),
+            version: env!("CARGO_PKG_VERSION").into(),
             agent: format!("agent {}", self.index),
             cut_off: match self.promise {
                 FencingPromise::StopAfter(after) => Some(after),

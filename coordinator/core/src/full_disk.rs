@@ -69,7 +69,10 @@ mod tests {
 
     #[test]
     fn creations_are_refused_first_and_deletions_last() {
-        let creation = Body::AddMember(AddMember { address: "a:1".into(), version: "0.4".into() });
+        let creation = Body::AddMember(AddMember {
+            address: "a:1".into(),
+            version: env!("CARGO_PKG_VERSION").into(),
+        });
         let change = Body::RequestCheckpoint(muster_model::JobId(1));
         let deletion = Body::DeleteAll(Vec::new());
         let admitted = |bytes| [&creation, &change, &deletion].map(|body| admits(body, bytes));

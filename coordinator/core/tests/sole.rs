@@ -102,11 +102,18 @@ fn single_member() -> (Member<u32, ReadTag>, Memory) {
 
 fn announce() -> Body {
     let id = muster_model::MemberId(1);
-    Body::AnnounceMember(AnnounceMember { id, address: "a:1".into(), version: "0".into() })
+    Body::AnnounceMember(AnnounceMember {
+        id,
+        address: "a:1".into(),
+        version: env!("CARGO_PKG_VERSION").into(),
+    })
 }
 
 fn add(address: &str) -> Body {
-    Body::AddMember(AddMember { address: address.into(), version: "0".into() })
+    Body::AddMember(AddMember {
+        address: address.into(),
+        version: env!("CARGO_PKG_VERSION").into(),
+    })
 }
 
 #[test]

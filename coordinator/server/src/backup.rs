@@ -251,8 +251,11 @@ mod tests {
     use super::*;
 
     pub(super) fn state() -> State {
-        let announce =
-            AnnounceMember { id: MemberId(1), address: "a:1".into(), version: "0".into() };
+        let announce = AnnounceMember {
+            id: MemberId(1),
+            address: "a:1".into(),
+            version: env!("CARGO_PKG_VERSION").into(),
+        };
         let revoke = Revoke { subject: "user/ada".into(), clock: Timestamp(1) };
 
         let mut state = State::new();

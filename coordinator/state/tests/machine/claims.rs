@@ -65,6 +65,8 @@ fn submit_with(world: &mut World, name: &str, shape: &Shape, claims: &[&str]) ->
         for claim in claims {
             let name = (*claim).to_owned();
             let source = VolumeSource::Claim { name: name.clone(), read_only: false, of_job: true };
+            let mount = VolumeMount { volume: name.clone(), ..VolumeMount::default() };
+            role.pod.containers[0].mounts.push(mount);
             role.pod.volumes.push(Volume { name, source });
         }
     }

@@ -82,6 +82,7 @@ fn launch_contents(world: &World, job: JobId) -> Vec<Vec<Content>> {
 #[test]
 fn a_gang_waits_for_what_its_pods_refer_to_and_all_ranks_read_the_same() {
     let mut world = World::with_nodes(&[4]);
+    crate::claims::list(&mut world, NodeId(0), None);
     let job = submit(&mut world);
     let secret = source(SourceKind::Secret, "token");
     let settings = source(SourceKind::ConfigMap, "settings");

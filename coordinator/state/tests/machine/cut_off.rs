@@ -65,7 +65,8 @@ fn a_node_that_has_been_back_is_not_given_up_for_an_earlier_absence() {
 #[test]
 fn an_agent_that_does_not_know_the_members_of_today_is_not_given_up() {
     let (mut world, job, node) = cut_off();
-    let join = AddMember { address: "10.0.1.1:7000".into(), version: "0".into() };
+    let join =
+        AddMember { address: "10.0.1.1:7000".into(), version: env!("CARGO_PKG_VERSION").into() };
     world.command(Body::AddMember(join)).into_result().unwrap();
     world.give_up(node, vec![job]);
     stays(&mut world, job);

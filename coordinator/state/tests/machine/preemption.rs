@@ -10,11 +10,6 @@ use muster_state::{Accepted, CreateJob, Order};
 
 use crate::world::{Shape, World};
 
-fn world(cores: &[u64]) -> World {
-    let mut world = World::with_nodes(cores);
-    world
-}
-
 fn start(world: &mut World, name: &str, shape: &Shape) -> JobId {
     let job = world.submit(name, shape);
     world.settle();
@@ -69,7 +64,7 @@ fn nodes_of(world: &World, job: JobId) -> Vec<u32> {
 
 #[test]
 fn a_victim_does_not_fail_whatever_its_policy_and_keeps_its_place() {
-    let mut world = world(&[1, 1]);
+    let mut world = World::with_nodes(&[1, 1]);
     let run_policy = RunPolicy { backoff_limit: Some(0), ..RunPolicy::default() };
     let shape = Shape { restart: RestartPolicy::Never, run_policy, ..Shape::ddp(1) };
     let low = start(&mut world, "low", &shape);
@@ -96,7 +91,7 @@ fn a_victim_does_not_fail_whatever_its_policy_and_keeps_its_place() {
 
 #[test]
 fn a_job_counts_as_preempted_until_it_starts_again_or_is_suspended() {
-    let mut world = world(&[1]);
+    let mut world = World::with_nodes(&[1]);
     let low = start(&mut world, "low", &Shape::ddp(0));
     let high = start(&mut world, "high", &Shape::ddp(0));
     let was_preempted = |world: &World| world.state.job_view(low).unwrap().was_preempted;
@@ -115,7 +110,7 @@ fn a_job_counts_as_preempted_until_it_starts_again_or_is_suspended() {
 
 #[test]
 fn nobody_is_stopped_unless_all_victims_are_and_the_preemptor_then_fits() {
-    let mut world = world(&[1, 1]);
+    let mut world = World::with_nodes(&[1, 1]);
     let [first, second] = ["a", "b"].map(|name| start(&mut world, name, &Shape::ddp(0)));
     let high = start(&mut world, "high", &Shape::ddp(1));
     assert!(!preempt_all(&mut world, high, &[0, 1], &[first]), "it would not fit");
@@ -142,7 +137,7 @@ fn a_nomination_ends_when_its_job_is_bound_suspended_or_changed() {
         |world| drop(world.change("high", |gang| gang.run_policy.backoff_limit = Some(1)).unwrap()),
     ];
     for end in ends {
-        let mut world = world(&[1]);
+        let mut world = World::with_nodes(&[1]);
         let [low, high] = ["low", "high"].map(|name| start(&mut world, name, &Shape::ddp(0)));
         assert!(preempt_all(&mut world, high, &[0], &[low]));
         end(&mut world);
@@ -174,7 +169,7 @@ fn an_elastic_victim_shrinks_and_stops_only_below_its_minimum() {
 
 #[test]
 fn a_victim_that_was_failing_already_leaves_instead_of_restarting() {
-    let mut world = world(&[1, 1]);
+    let mut world = World::with_nodes(&[1, 1]);
     let low = start(&mut world, "low", &Shape::ddp(1));
     let high = start(&mut world, "high", &Shape::ddp(0));
     world.end(ReplicaId { job: low, rank: Rank(0) }, ExitStatus::Signal(9));
@@ -186,7 +181,7 @@ fn a_victim_that_was_failing_already_leaves_instead_of_restarting() {
 
 #[test]
 fn a_victim_gets_time_for_its_signal_and_learns_no_name_of_another_namespace() {
-    let mut world = world(&[1]);
+    let mut world = World::with_nodes(&[1]);
     let low = start_changed(&mut world, "low", |create| {
         create.gang.roles[0].pod.annotations.insert(SIGNAL.into(), "USR1@45".into());
     });

@@ -34,6 +34,6 @@ fn a_member_before_the_previous_release_is_told_how_to_upgrade() {
             Level::CURRENT,
             Level::PREVIOUS
         );
-        assert!(refusal.contains(&steps), "{refusal}");
+        assert!(refusal.contains("version 0.1.0") && refusal.contains(&steps), "{refusal}");
     }
 }
