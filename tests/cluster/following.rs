@@ -168,10 +168,12 @@ fn a_worker_that_fails_after_the_success_is_named() {
     let mut command = instance.command(&["run", &file.to_string_lossy()]);
     let run = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("muster runs");
 
-    instance.wait_for_phase("late", "Succeeded");
+    muster_tests::until("only the Worker is left", || {
+        instance.job("late").filter(|job| job["gangPhase"] == "Draining")
+    });
     std::fs::write(&gate, "").expect("the file system is writable");
     let output = muster_tests::Outcome::of(run.wait_with_output().expect("it ends")).ok();
-    let warning = "may be incomplete. Failed or stopped: worker-0 (exit code 1)";
+    let warning = "may be incomplete. Failed: worker-0 (exit code 1)";
     assert_eq!(output.stderr.matches(warning).count(), 1, "{output:#?}");
     let described = instance.muster(&["describe", "late"]).ok();
     assert!(described.stdout.contains("worker-0 ended with a failure"), "{described:#?}");

@@ -193,19 +193,57 @@ fn whatever_a_script_forked_ends_with_its_rank() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
-fn leftover_workers_are_stopped_after_their_grace() {
+fn a_worker_finishes_after_its_master_unless_the_manifest_asks_for_the_stop() {
     let instance = Instance::up();
-    let script = "test $RANK = 0 || sleep 1000";
-    let job = Job::shell("leftover", 1, script).each_template(|template| {
-        template["spec"]["terminationGracePeriodSeconds"] = 1.into();
-    });
-    instance.submit(job).ok();
-    instance.wait_for_phase("leftover", "Succeeded");
+    let folder = instance.data().display();
+    for name in ["finishes", "stopped"] {
+        let script = format!(
+            "cd {folder}; trap 'exit 0' TERM
+            if [ $RANK = 0 ]; then until [ -e {name}.begun ]; do sleep 0.05; done; exit; fi
+            touch {name}.begun; until [ -e {name}.go ]; do sleep 0.05; done; touch {name}.done"
+        );
+        let job = Job::shell(name, 1, &script).each_template(|template| {
+            template["spec"]["terminationGracePeriodSeconds"] = 1.into();
+        });
+        instance.submit(job).ok();
+        let job = until("only the Worker is left", || {
+            instance.job(name).filter(|job| job["gangPhase"] == "Draining")
+        });
+        assert_eq!(job["phase"], "Running");
+    }
+
+    let mut job = instance.object("stopped");
+    job["spec"]["runPolicy"]["cleanPodPolicy"] = "Running".into();
+    instance.apply("stopped.json", &job.to_string()).ok();
+    instance.wait_for_phase("stopped", "Succeeded");
+    let described = instance.muster(&["describe", "stopped"]).ok();
+    assert!(described.stdout.contains("Stopped worker-0 as"), "{described:#?}");
+
+    assert_eq!(instance.job("finishes").unwrap()["phase"], "Running");
+    std::fs::write(instance.data().join("finishes.go"), "").unwrap();
+    instance.wait_for_phase("finishes", "Succeeded");
+    assert!(instance.data().join("finishes.done").exists());
     wait_for_no_processes(&instance);
-    let job = until("the gang is released", || {
-        instance.job("leftover").filter(|job| job["gangPhase"] == "Released")
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_worker_that_has_to_be_stopped_has_not_succeeded_although_it_exits_with_0() {
+    let instance = Instance::up_with(&["--node-name", "only"]);
+    let script = "trap 'exit 0' TERM; echo begun; while [ $RANK = 1 ]; do sleep 0.05; done";
+    instance.submit(Job::shell("cut", 1, script)).ok();
+    instance.wait_for_logs("cut", "begun", 2);
+    until("only the Worker is left", || {
+        instance.job("cut").filter(|job| job["gangPhase"] == "Draining")
     });
-    assert_eq!(job["phase"], "Succeeded");
+
+    instance.muster(&["nodes", "drain", "only"]).ok();
+    instance.wait_for_phase("cut", "Succeeded");
+    let explained = instance.muster(&["explain", "cut", "-o", "json"]).ok().json();
+    assert_eq!(explained["replicas"][1]["phase"], "Stopped", "{explained:#}");
+    assert_eq!(instance.get("pod", "cut-worker-0")["status"]["phase"], "Failed");
+    let described = instance.muster(&["describe", "cut"]).ok();
+    assert!(described.stdout.contains("Stopped worker-0 because"), "{described:#?}");
 }
 
 #[test]

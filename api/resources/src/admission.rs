@@ -42,6 +42,8 @@ pub struct Admitted {
     pub gang: GangSpec,
     /// The gangs that run instead of `gang` on Kubernetes, if the job has ordered steps.
     pub workflow: Option<Workflow>,
+    /// The runtime of a TrainJob, as JSON, unless it is built in.
+    pub runtime: Option<String>,
     /// Warnings for the manifest's author.
     pub warnings: Vec<Warning>,
     /// The job's labels.

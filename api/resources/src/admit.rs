@@ -370,6 +370,7 @@ fn admit_job(
         errors,
     })?;
     Ok(Admitted {
+        runtime: context.runtimes.copy_for(&job.spec, job.namespace),
         key: JobKey { namespace, kind: kind_info.job_kind(), name },
         gang,
         workflow,

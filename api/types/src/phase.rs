@@ -107,7 +107,8 @@ impl fmt::Display for JobPhase {
 ///   |  +-- Backoff  |              |           |
 ///   |         |     v              v           v
 ///   +---------+-> Released <-------+-----------+
-///      (a resumed job waits again; Backoff and Stopping lead to Preparing, too)
+///      (a resumed job waits again; Backoff and Stopping lead to Preparing, too;
+///       Finishing takes the place of Draining)
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum GangPhase {
@@ -118,7 +119,8 @@ pub enum GangPhase {
     Preparing,
     /// The generation has started: all ranks were told to start.
     Running,
-    /// The job has succeeded, and the remaining ranks may still exit by themselves.
+    /// The job has succeeded, and the remaining ranks may still exit by themselves. It replaces
+    /// `Finishing` while a member cannot read that.
     Draining {
         /// When the remaining ranks are stopped.
         until: Timestamp,
@@ -135,6 +137,9 @@ pub enum GangPhase {
     },
     /// The gang has no placement and holds no resources.
     Released,
+    /// The replicas that decide the job's success have succeeded, and others are still at work. The
+    /// job runs until those have exited, and does not restart any more.
+    Finishing,
 }
 
 /// A [`GangPhase`] without its details, as the API reports it.
@@ -201,7 +206,7 @@ impl GangPhase {
             Self::Waiting => GangStage::Waiting,
             Self::Preparing => GangStage::Preparing,
             Self::Running => GangStage::Running,
-            Self::Draining { .. } => GangStage::Draining,
+            Self::Draining { .. } | Self::Finishing => GangStage::Draining,
             Self::Stopping { .. } => GangStage::Stopping,
             Self::Backoff { .. } => GangStage::Backoff,
             Self::Released => GangStage::Released,
@@ -215,7 +220,9 @@ impl GangPhase {
 
     /// Whether the phase may change to `next`. It may also stay the same.
     pub fn can_become(self, next: Self) -> bool {
-        use GangPhase::{Backoff, Draining, Preparing, Released, Running, Stopping, Waiting};
+        use GangPhase::{
+            Backoff, Draining, Finishing, Preparing, Released, Running, Stopping, Waiting,
+        };
         if self == next {
             return true;
         }
@@ -223,8 +230,8 @@ impl GangPhase {
             // The indexes of an array prepare one by one while it runs.
             Waiting => matches!(next, Preparing | Running | Released),
             Preparing => matches!(next, Running | Stopping { .. }),
-            Running => matches!(next, Draining { .. } | Stopping { .. } | Released),
-            Draining { .. } => matches!(next, Stopping { .. } | Released),
+            Running => matches!(next, Draining { .. } | Finishing | Stopping { .. } | Released),
+            Draining { .. } | Finishing => matches!(next, Stopping { .. } | Released),
             Stopping { .. } => {
                 matches!(next, Stopping { .. } | Backoff { .. } | Waiting | Released)
             }

@@ -67,8 +67,7 @@ impl RestartPolicy {
 /// Which replicas are removed once the job has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum CleanPodPolicy {
-    /// Keep all replica records; ranks that are still running have their grace period to exit by
-    /// themselves.
+    /// Keep all replica records; ranks that are still at work finish it before the job succeeds.
     #[default]
     None,
     /// Stop and remove the replicas that still run.

@@ -52,6 +52,7 @@ pub fn creation(job: Admitted, uid: Uid, managed: String, warnings: Vec<String>)
         manifest: job.manifest.to_string(),
         managed,
         gang: job.gang,
+        runtime: job.runtime,
         submit_dir: job.submit_dir,
         external: job.managed_by_other,
         warnings,

@@ -86,6 +86,8 @@ pub enum Body {
     MarkRun(Box<crate::MarkRun>),
     /// Evicts a gang from a node that is being drained.
     EvictGang(EvictGang),
+    /// Ends a job that waits only for replicas which have been idle for [`crate::IDLE_LIMIT`].
+    StopIdle(JobId, Fence),
     /// An existing member announces its address and version.
     AnnounceMember(AnnounceMember),
     /// Adds a member to the coordinator.
@@ -183,6 +185,8 @@ pub struct CreateJob {
     pub managed: String,
     /// The gang that the manifest describes.
     pub gang: GangSpec,
+    /// See [`Job::runtime`](crate::Job::runtime).
+    pub runtime: Option<String>,
     /// See [`muster_model::LaunchSpec::submit_dir`].
     pub submit_dir: Option<String>,
     /// Whether another controller manages the job.

@@ -313,7 +313,9 @@ impl State {
                 leader_address: self.node(replica.node)?.address.clone(),
                 ..GenerationContext::default()
             }),
-            GangPhase::Running | GangPhase::Draining { .. } => Order::Run(context(gang)?),
+            GangPhase::Running | GangPhase::Draining { .. } | GangPhase::Finishing => {
+                Order::Run(context(gang)?)
+            }
             GangPhase::Stopping { .. } => {
                 let pod_grace = job.gang.role(replica.role).pod.termination_grace;
                 Order::Stop { grace: gang.stop_grace.unwrap_or(pod_grace) }

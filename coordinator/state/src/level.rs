@@ -70,7 +70,12 @@ impl fmt::Display for Level {
 /// A capability of this release that stores something that members of the previous one cannot
 /// read, or that its agents lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Feature {}
+pub enum Feature {
+    /// [`GangPhase::Finishing`](muster_model::GangPhase::Finishing).
+    FinishingGangs,
+    /// [`Job::runtime`](crate::Job::runtime).
+    RuntimeCopies,
+}
 
 impl Feature {
     /// The reason to refuse a command that needs this feature too early.
@@ -80,8 +85,11 @@ impl Feature {
 }
 
 impl fmt::Display for Feature {
-    fn fmt(&self, _f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {}
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::FinishingGangs => "waiting for the last replicas of a job",
+            Self::RuntimeCopies => "keeping the runtime of a TrainJob",
+        })
     }
 }
 

@@ -34,6 +34,7 @@ mod earlier_runs;
 mod effect;
 mod encryption;
 mod findings;
+mod finishing;
 mod folder_copies;
 mod health;
 mod index;
@@ -99,6 +100,7 @@ pub use encryption::{
     MISSING_KEY_ANNOTATION, UNREADABLE_TYPE,
 };
 pub use findings::{FindingRecord, Judgement};
+pub use finishing::IDLE_LIMIT;
 pub use health::{ActiveFault, GangHealth, MatchedFault};
 pub use level::{Feature, Level};
 pub use manifest::parse as parse_manifest;

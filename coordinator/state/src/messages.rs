@@ -13,6 +13,7 @@ use muster_model::{
 
 use crate::draft::Draft;
 use crate::health::MatchedFault;
+use crate::lifecycle::StopCause;
 use crate::lifecycle::{eviction_due, set_condition, step_name};
 use crate::record::{Failure, Node};
 use crate::run_time::{LimitSource, ending_limit};
@@ -179,6 +180,33 @@ pub(crate) fn rank_failed_despite_success(draft: &mut Draft<'_>, id: ReplicaId, 
         exit.status
     );
     draft.event(id.job, Severity::Warning, "ReplicaFailed".into(), message);
+}
+
+/// Names the replicas that a job's success stops before they have finished.
+pub(crate) fn stopped_despite_success(
+    draft: &mut Draft<'_>,
+    job: JobId,
+    names: &[String],
+    cause: StopCause,
+) {
+    const MAX_NAMES: usize = 5;
+    let mut listed = names[..names.len().min(MAX_NAMES)].join(", ");
+    if names.len() > MAX_NAMES {
+        listed += &format!(" and {} more", names.len() - MAX_NAMES);
+    }
+    let (severity, reason) = match cause {
+        StopCause::Policy => (Severity::Normal, "as the job's policy asks".to_owned()),
+        StopCause::Idle => {
+            let minutes = crate::IDLE_LIMIT.0 / 60_000;
+            (Severity::Warning, format!("after {minutes} minutes without a sign of work"))
+        }
+        StopCause::Interrupted => (Severity::Warning, "because the gang had to stop".to_owned()),
+    };
+    let message = format!(
+        "Stopped {listed} {reason}. The job has succeeded, but the output of a stopped replica may \
+         be incomplete."
+    );
+    draft.event(job, severity, "ReplicaStopped".into(), message);
 }
 
 /// Records that a node of the job is unreachable. For `cut_off`, see [`Node::cut_off`].

@@ -94,6 +94,10 @@ pub struct Job {
     /// See [`Self::run_number`]. `None` for the first run of a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) run: Option<muster_model::RunNumber>,
+    /// The runtime that a TrainJob was created with, as JSON, unless that is built in. Updates of
+    /// the job use it, whatever has become of the original.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<String>,
 }
 
 impl Job {

@@ -233,7 +233,9 @@ fn assemble(
         injection.main_env.extend(for_programs.iter().cloned());
         // The pods are those of Indexed Jobs.
         injection.set("JOB_COMPLETION_INDEX", Template::hole(Variable::RoleIndex));
-        Injection { naming: Naming::ReplicatedJob, ..injection }
+        let is_mpi = matches!(blueprint.policy, Policy::Mpi { .. });
+        let serves = is_mpi && replica_spec.role == NODE && blueprint.has(LAUNCHER);
+        Injection { naming: Naming::ReplicatedJob, serves, ..injection }
     };
 
     let success = deciding.map(SuccessRule::All);

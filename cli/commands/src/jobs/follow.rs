@@ -438,8 +438,7 @@ impl Follower {
     }
 }
 
-/// Describes a job that has succeeded although `failed` replicas have failed by themselves. The
-/// phase of a replica does not tell these from the ones that were stopped, so both are listed.
+/// Describes a job that has succeeded although `failed` replicas have failed by themselves.
 fn describe_failures(failed: u32, replicas: &[api::ReplicaSummary]) -> String {
     let noun = if failed == 1 { "replica" } else { "replicas" };
     let summary =
@@ -458,7 +457,7 @@ fn describe_failures(failed: u32, replicas: &[api::ReplicaSummary]) -> String {
         names.truncate(MAX_NAMED_REPLICAS);
         names.push(format!("and {more} more"));
     }
-    format!("{summary} Failed or stopped: {}", names.join(", "))
+    format!("{summary} Failed: {}", names.join(", "))
 }
 
 /// Returns the reason for a job's last restart: the first line of the condition's message. The
@@ -676,7 +675,7 @@ mod tests {
 
         let one = "the job succeeded, but 1 replica failed, so its output may be incomplete.";
         assert_eq!(describe_failures(1, &[]), one);
-        let named = format!("{one} Failed or stopped: worker-1 (exit code 1)");
+        let named = format!("{one} Failed: worker-1 (exit code 1)");
         assert_eq!(describe_failures(1, &replicas[..2]), named);
         let many = describe_failures(7, &replicas);
         assert!(many.ends_with("worker-5 (exit code 5), and 2 more"), "{many}");

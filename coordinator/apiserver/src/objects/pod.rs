@@ -338,7 +338,7 @@ fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
     let PlacedReplica { gang: gang_spec, rank, replica, restarts, finished } =
         PlacedReplica::find(state, id)?;
     let has_succeeded = finished.is_some() || state.status(id.job)?.phase == JobPhase::Succeeded;
-    let replica = &*as_shown(replica, has_succeeded);
+    let replica = &*as_shown(replica, job.gang.role(replica.role), has_succeeded);
     let role = gang_spec.role(replica.role);
     let index = gang_spec.place(rank).map_or(0, |(_, index)| index);
     let labels = own_labels(job, gang_spec, role, rank);
@@ -423,20 +423,24 @@ fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
     }))
 }
 
-/// Shows a replica as completed if Muster stopped it because its gang had succeeded, such as an MPI
-/// Worker or a parameter server. Upstream deletes such pods or leaves them running.
-pub(super) fn as_shown(replica: &Replica, has_succeeded: bool) -> Cow<'_, Replica> {
+/// Adapts the end of a replica that was stopped because its job had succeeded. A pod has no phase
+/// for that, so one that only served the others, such as a parameter server, shows as completed,
+/// and one that was at work as failed, whatever its exit code.
+fn as_shown<'r>(replica: &'r Replica, role: &RoleSpec, has_succeeded: bool) -> Cow<'r, Replica> {
+    const SIGTERM: u8 = 15;
     let mut shown = Cow::Borrowed(replica);
-    let was_stopped =
-        replica.phase.exit().is_some_and(|exit| exit.after_stop && !exit.status.is_success());
     // The indexes of an array are also stopped for reasons of their own.
     if has_succeeded
-        && was_stopped
+        && replica.phase.exit().is_some_and(|exit| exit.after_stop)
         && replica.index.is_none()
         && let ReplicaPhase::Exited { exit, .. } = &mut shown.to_mut().phase
     {
         exit.message = Some(format!("stopped after the job had succeeded: {}", exit.status));
-        exit.status = ExitStatus::Code(0);
+        if role.serves {
+            exit.status = ExitStatus::Code(0);
+        } else if exit.status.is_success() {
+            exit.status = ExitStatus::Signal(SIGTERM);
+        }
     }
     shown
 }

@@ -152,6 +152,7 @@ fn detail(
             preparation_detail(state, leader, id).or_else(wait).unwrap_or_default()
         }
         (_, GangPhase::Preparing) => preparation_detail(state, leader, id).unwrap_or_default(),
+        (_, GangPhase::Finishing) => "it succeeds once these have finished".into(),
         (_, GangPhase::Stopping { .. }) => "waiting for all ranks to stop".into(),
         (_, GangPhase::Backoff { .. }) => message_of(ConditionType::Restarting),
         _ => String::new(),
@@ -215,10 +216,16 @@ pub fn replica_summaries(
             Some(exit) => exit.status.to_string(),
             None => leader.details.get(replica, record.fence).unwrap_or_default(),
         };
+        let phase = match record.phase.exit() {
+            Some(exit) if exit.after_stop && (has_succeeded || exit.status.is_success()) => {
+                "Stopped"
+            }
+            _ => record.phase.as_str(),
+        };
         wire::ReplicaSummary {
             name: job.gang.rank_name(replica.rank),
             node: state.node(record.node).map(|node| node.name.to_string()).unwrap_or_default(),
-            phase: super::pod::as_shown(record, has_succeeded).phase.as_str().into(),
+            phase: phase.into(),
             index: numbers.as_ref().and_then(|numbers| numbers.get(replica.rank)),
             detail,
         }

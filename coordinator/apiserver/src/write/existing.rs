@@ -38,6 +38,8 @@ impl Existing {
 pub(super) struct ExistingJob {
     pub(super) key: JobKey,
     pub(super) gang: GangSpec,
+    /// See [`Job::runtime`].
+    pub(super) runtime: Option<String>,
 }
 
 /// Returns the key of a job in the state, or `None` if the namespace or name is invalid.
@@ -68,7 +70,11 @@ pub(super) fn find(
             version: state.tables_of(id).jobs.version(&id),
             uid: job.uid.clone(),
             is_deleting: job.deleting.is_some(),
-            job: Some(ExistingJob { key: job.key.clone(), gang: job.gang.clone() }),
+            job: Some(ExistingJob {
+                key: job.key.clone(),
+                gang: job.gang.clone(),
+                runtime: job.runtime.clone(),
+            }),
         });
     }
 

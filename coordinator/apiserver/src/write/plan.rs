@@ -221,6 +221,7 @@ impl Planner<'_> {
         let managed = managers.take(&mut new);
         let namespace = old.manifest.namespace().unwrap_or_default();
         mounts::pin(self.state, resource, namespace, &mut new, Some(&old.manifest))?;
+        let context = &with_own_runtime(context, old)?;
         let (mut admission, outcome) =
             match resource.admit_change(&old.manifest, &old.rendered["status"], &new, context)? {
                 Some(admission) => (admission, Outcome::Configured),
@@ -414,6 +415,18 @@ impl Planner<'_> {
             None => new.set_annotation(SUBMIT_DIR, options.submit_dir.as_str()),
         }
     }
+}
+
+/// Returns the context for an update, in which a TrainJob finds the runtime that it was created
+/// with.
+fn with_own_runtime(context: &AdmitContext, old: &Existing) -> Result<AdmitContext, Refusal> {
+    let mut context = context.clone();
+    if let Some(json) = old.job.as_ref().and_then(|job| job.runtime.as_deref()) {
+        let runtime: Value =
+            serde_json::from_str(json).map_err(|error| Refusal::Unreadable(error.to_string()))?;
+        context.runtimes = context.runtimes.and([&runtime], &context.namespace);
+    }
+    Ok(context)
 }
 
 fn has_values(secret: &Value) -> bool {

@@ -599,3 +599,15 @@ fn a_job_is_suspended_and_resumed_without_its_runtime() {
         assert_eq!(only_gang(&member), gang);
     }
 }
+
+#[test]
+fn an_update_of_a_train_job_uses_its_own_copy_of_the_runtime() {
+    let (mut member, gang) = train_job_without_runtime();
+    let labels = json!({"labels": {"kueue.x-k8s.io/queue-name": "night"}});
+    let patch = json!({"metadata": labels, "spec": {"suspend": true}});
+    member.write("kubectl", "TrainJob", merge(patch)).unwrap();
+
+    let updated = only_gang(&member);
+    assert_eq!(updated.scheduling.queue.as_deref(), Some("night"));
+    assert_eq!((updated.run_policy.backoff_limit, updated.roles), (Some(2), gang.roles));
+}

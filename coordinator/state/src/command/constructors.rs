@@ -15,6 +15,7 @@ impl CreateJob {
             uid,
             manifest,
             managed: String::new(),
+            runtime: None,
             gang,
             submit_dir: None,
             external: false,

@@ -11,6 +11,7 @@ use crate::dependencies;
 use crate::draft::Draft;
 use crate::earlier_runs;
 use crate::health::GangHealth;
+use crate::level::Feature;
 use crate::lifecycle;
 use crate::lifecycle::threads::GangThreads;
 use crate::messages;
@@ -58,6 +59,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     draft.set_job(
         id,
         Some(Job {
+            runtime: if draft.supports(Feature::RuntimeCopies) {
+                create.runtime.clone()
+            } else {
+                None
+            },
             id,
             uid: create.uid.clone(),
             key: create.key.clone(),

@@ -26,7 +26,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, evict: &EvictGang) -> Result<Accepte
     let forbids_restart = job.gang.roles.iter().any(|role| role.restart == RestartPolicy::Never);
     let would_restart = !matches!(
         draft.expect_gang(evict.job).phase,
-        GangPhase::Draining { .. } | GangPhase::Stopping { .. }
+        GangPhase::Draining { .. } | GangPhase::Finishing | GangPhase::Stopping { .. }
     );
     if forbids_restart && would_restart && !evict.force {
         return Err(Reason::RestartForbidden { job: job.key.clone() });

@@ -108,6 +108,7 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         }
         Body::MarkRun(command) => draft.mark_run(command).map(|()| Accepted::Done),
         Body::TaintNode(taint) => taint_node::decide(draft, taint),
+        Body::StopIdle(job, fence) => Ok(crate::finishing::stop_idle(draft, *job, *fence)),
         Body::EvictGang(evict) => evict_gang::decide(draft, evict),
         Body::AnnounceMember(announce) => announce_member::decide(draft, announce),
         Body::AddMember(add) => add_member::decide(draft, add),

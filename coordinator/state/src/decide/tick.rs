@@ -41,6 +41,7 @@ fn fire(draft: &mut Draft<'_>, key: TimerKey) {
             lifecycle::restart_now(draft, key.job);
         }
         TimerKind::Drain if matches!(phase, GangPhase::Draining { .. }) => {
+            lifecycle::name_stopped_replicas(draft, key.job, lifecycle::StopCause::Interrupted);
             lifecycle::stop(draft, key.job, AfterStop::Release);
         }
         TimerKind::Training => training::timer_fired(draft, key.job),

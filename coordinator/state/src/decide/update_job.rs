@@ -275,6 +275,7 @@ fn apply_run_policy(draft: &mut Draft<'_>, id: JobId, old: &RunPolicy, new: &Run
     match (old.suspend, new.suspend) {
         (false, true) => lifecycle::suspend(draft, id),
         (true, false) => lifecycle::resume(draft, id),
+        _ if old.clean_pod_policy != new.clean_pod_policy => lifecycle::settle(draft, id),
         _ => {}
     }
 }

@@ -18,7 +18,9 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         let is_held = deleting && job.held && gang.phase == GangPhase::Released;
         let stopping = matches!(gang.phase, GangPhase::Stopping { .. }) || is_held;
         let fits = match status.phase {
-            JobPhase::Suspended | JobPhase::Succeeded | JobPhase::Failed => true,
+            JobPhase::Suspended | JobPhase::Succeeded | JobPhase::Failed => {
+                gang.phase != GangPhase::Finishing
+            }
             JobPhase::Queued => matches!(
                 gang.phase,
                 GangPhase::Waiting
@@ -27,7 +29,9 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             JobPhase::Starting => {
                 matches!(gang.phase, GangPhase::Preparing | GangPhase::Running) || stopping
             }
-            JobPhase::Running => gang.phase == GangPhase::Running || stopping,
+            JobPhase::Running => {
+                matches!(gang.phase, GangPhase::Running | GangPhase::Finishing) || stopping
+            }
             JobPhase::Restarting => {
                 stopping
                     || matches!(
@@ -45,7 +49,10 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             return violated(NAME, format!("job {id} is being deleted in {:?}", gang.phase));
         }
 
-        let open = matches!(gang.phase, GangPhase::Running | GangPhase::Draining { .. });
+        let open = matches!(
+            gang.phase,
+            GangPhase::Running | GangPhase::Draining { .. } | GangPhase::Finishing
+        );
         if open && (gang.rendezvous.is_none() || gang.opened.is_none()) {
             return violated(NAME, format!("job {id} is {:?} without addresses", gang.phase));
         }

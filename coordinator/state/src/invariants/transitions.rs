@@ -45,7 +45,7 @@ pub(super) fn check(before: &State, after: &State) -> Result<(), Violation> {
         let released = matches!(new.phase, GangPhase::Released | GangPhase::Waiting)
             && !matches!(old.phase, GangPhase::Draining { .. });
         let ended = matches!(new.phase, GangPhase::Backoff { .. } | GangPhase::Stopping { .. })
-            || matches!(new.phase, GangPhase::Draining { .. });
+            || matches!(new.phase, GangPhase::Draining { .. } | GangPhase::Finishing);
         if !(old.phase.can_become(new.phase) || reopened || released || ended) {
             return violated(NAME, format!("gang {id}: {:?} to {:?}", old.phase, new.phase));
         }

@@ -30,7 +30,7 @@ pub(crate) fn due<'a>(
     gang: &Gang,
     places: impl IntoIterator<Item = (&'a NodeRules, &'a Node)>,
 ) -> Option<Timestamp> {
-    if !matches!(gang.phase, GangPhase::Preparing | GangPhase::Running) {
+    if !matches!(gang.phase, GangPhase::Preparing | GangPhase::Running | GangPhase::Finishing) {
         return None;
     }
     let times = places.into_iter().flat_map(|(rules, node)| {
@@ -51,7 +51,9 @@ pub(crate) fn set_eviction_timer(draft: &mut Draft<'_>, job: JobId) {
     let Some(gang) = draft.gang(job) else { return };
     let any_taint = draft.any_taint();
     let at = match gang.phase {
-        GangPhase::Preparing | GangPhase::Running if any_taint => due_for_job(draft, job),
+        GangPhase::Preparing | GangPhase::Running | GangPhase::Finishing if any_taint => {
+            due_for_job(draft, job)
+        }
         _ => None,
     };
     match at {
@@ -116,6 +118,11 @@ pub(crate) fn evict(draft: &mut Draft<'_>, job: JobId, reason: String, grace: Op
             set_condition(draft, job, ConditionType::Restarting, true, message);
             set_grace(draft, job, grace);
             stop(draft, job, next);
+        }
+        // A restart would repeat the work of the replicas that have succeeded.
+        GangPhase::Finishing => {
+            set_grace(draft, job, grace);
+            super::succeed(draft, job, super::StopCause::Interrupted);
         }
         // The job has succeeded, so its remaining ranks only need to be stopped.
         GangPhase::Draining { .. } => {

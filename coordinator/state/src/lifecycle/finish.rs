@@ -9,17 +9,49 @@ use super::{
 };
 use crate::dependencies;
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::messages;
 use crate::notifications;
-use crate::record::{Job, TimerKind};
+use crate::record::{Job, Replica, TimerKind};
 use crate::training;
 
-/// Marks a job as succeeded. Depending on `cleanPodPolicy`, its remaining ranks are stopped or get
-/// their grace period to exit by themselves.
-pub(super) fn succeed(draft: &mut Draft<'_>, job: JobId) {
+/// Why replicas that are still at work are stopped when their job succeeds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StopCause {
+    /// The job's `cleanPodPolicy` asks for it.
+    Policy,
+    /// They have been idle for [`IDLE_LIMIT`](crate::IDLE_LIMIT).
+    Idle,
+    /// The gang is evicted or preempted, or was already stopping.
+    Interrupted,
+}
+
+/// Ends a job whose success rule is met, unless it has to wait for replicas that are still at work.
+pub(super) fn succeed_when_done(draft: &mut Draft<'_>, job: JobId) {
+    let spec = &draft.expect_job(job).gang;
+    let is_awaited = spec.run_policy.clean_pod_policy == CleanPodPolicy::None
+        && !spec.has_next_step()
+        && any_at_work(draft, job);
+    if !is_awaited || !draft.supports(Feature::FinishingGangs) {
+        return succeed(draft, job, StopCause::Policy);
+    }
+    if draft.expect_gang(job).phase == GangPhase::Running {
+        mark_running_once(draft, job);
+        set_gang_phase(draft, job, GangPhase::Finishing);
+        placement::free_exited(draft, job);
+    }
+}
+
+fn mark_running_once(draft: &mut Draft<'_>, job: JobId) {
     if matches!(draft.expect_status(job).phase, JobPhase::Starting | JobPhase::Restarting) {
         replica::mark_running(draft, job);
     }
+}
+
+/// Marks a job as succeeded, and stops its remaining ranks. Those that are at work are named, with
+/// the `cause`.
+pub(crate) fn succeed(draft: &mut Draft<'_>, job: JobId, cause: StopCause) {
+    mark_running_once(draft, job);
     crate::auto_resume::warn_if_unused(draft, job);
     if draft.expect_job(job).gang.has_next_step() {
         return steps::end(draft, job);
@@ -29,18 +61,35 @@ pub(super) fn succeed(draft: &mut Draft<'_>, job: JobId) {
     notifications::job_ended(draft, job, &message);
     set_condition(draft, job, ConditionType::Succeeded, true, message);
     placement::free_exited(draft, job);
-    let is_stopping = matches!(draft.expect_gang(job).phase, GangPhase::Stopping { .. });
-    if is_stopping {
+    let phase = draft.expect_gang(job).phase;
+    if matches!(phase, GangPhase::Stopping { .. }) {
         name_failed_replicas(draft, job);
     }
     match draft.expect_job(job).gang.run_policy.clean_pod_policy {
-        CleanPodPolicy::None if !is_stopping && any_may_exit(draft, job) => {
+        CleanPodPolicy::None if phase == GangPhase::Running && any_at_work(draft, job) => {
             let until = draft.now.plus(longest_grace(draft, job));
             set_gang_phase(draft, job, GangPhase::Draining { until });
             draft.set_timer(job, TimerKind::Drain, until);
             settle(draft, job);
         }
-        _ => stop(draft, job, AfterStop::Release),
+        _ => {
+            name_stopped_replicas(draft, job, cause);
+            stop(draft, job, AfterStop::Release);
+        }
+    }
+}
+
+/// Names the replicas of a job that has succeeded which do not get to finish their work.
+pub(crate) fn name_stopped_replicas(draft: &mut Draft<'_>, job: JobId, cause: StopCause) {
+    let gang = &draft.expect_job(job).gang;
+    let is_cut_off = |replica: &Replica| {
+        !gang.role(replica.role).serves && replica.phase.exit().is_none_or(|exit| exit.after_stop)
+    };
+    let ids = draft.replica_ids(job).into_iter();
+    let stopped = ids.filter(|id| draft.replica(*id).is_some_and(is_cut_off));
+    let names: Vec<String> = stopped.map(|id| gang.rank_name(id.rank)).collect();
+    if !names.is_empty() {
+        messages::stopped_despite_success(draft, job, &names, cause);
     }
 }
 
@@ -55,12 +104,9 @@ fn name_failed_replicas(draft: &mut Draft<'_>, job: JobId) {
 }
 
 /// Whether any live rank may exit by itself. Ranks that only serve others never do.
-fn any_may_exit(draft: &Draft<'_>, job: JobId) -> bool {
-    let gang = &draft.expect_job(job).gang;
-    draft.replica_ids(job).into_iter().any(|id| {
-        let replica = draft.replica(id);
-        replica.is_some_and(|replica| !replica.phase.is_exited() && !gang.role(replica.role).serves)
-    })
+fn any_at_work(draft: &Draft<'_>, job: JobId) -> bool {
+    let mut roles = draft.expect_job(job).gang.roles.iter().zip(&draft.expect_gang(job).tally);
+    roles.any(|(role, tally)| !role.serves && tally.exited() < tally.total())
 }
 
 fn longest_grace(draft: &Draft<'_>, job: JobId) -> Millis {

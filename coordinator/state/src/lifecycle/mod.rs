@@ -28,7 +28,9 @@ mod timers;
 pub(crate) use evict::{
     due as eviction_due, evict, evict_from_tainted, evict_unstarted, update_eviction_timers,
 };
-pub(crate) use finish::{abandon, delete, fail, purge_if_released};
+pub(crate) use finish::{
+    StopCause, abandon, delete, fail, name_stopped_replicas, purge_if_released, succeed,
+};
 pub(crate) use generation::{next_contents, prepare_generation, restart_now, restart_on};
 pub(crate) use placement::{next_attempt, stays_succeeded};
 pub(crate) use preempt::{merge_given_up, preempt, shrinkable_replicas};

@@ -21,6 +21,9 @@ pub(crate) fn preempt(draft: &mut Draft<'_>, victim: &Victim, preemptor: JobId) 
         return stop(draft, job, AfterStop::Release);
     }
 
+    if phase == GangPhase::Finishing {
+        return finish::succeed(draft, job, finish::StopCause::Interrupted);
+    }
     if gang.is_releasing() {
         return;
     }

@@ -59,6 +59,7 @@ pub(crate) fn set_replica_phase(draft: &mut Draft<'_>, id: ReplicaId, phase: Rep
 fn keeps_slot(draft: &Draft<'_>, job: JobId, phase: &ReplicaPhase) -> bool {
     match draft.expect_gang(job).phase {
         GangPhase::Draining { .. }
+        | GangPhase::Finishing
         | GangPhase::Stopping { next: AfterStop::Release | AfterStop::Requeue } => false,
         GangPhase::Running if phase.is_success() => {
             let spec = &draft.expect_job(job).gang;
@@ -133,8 +134,10 @@ fn handle_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     let is_evaluation_pending =
         matches!(phase, GangPhase::Stopping { next: AfterStop::EvaluateFailure });
     let live = matches!(phase, GangPhase::Preparing | GangPhase::Running);
-    if !exit.after_stop && draft.expect_status(id.job).phase == JobPhase::Succeeded {
-        // The job has already succeeded, but its owner should know that this rank did not finish.
+    let is_decided =
+        phase == GangPhase::Finishing || draft.expect_status(id.job).phase == JobPhase::Succeeded;
+    if !exit.after_stop && is_decided {
+        // The job succeeds anyway, but its owner should know that this rank did not finish.
         messages::rank_failed_despite_success(draft, id, exit);
     }
     if exit.after_stop || !(live || is_evaluation_pending) {

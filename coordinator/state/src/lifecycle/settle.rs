@@ -2,6 +2,7 @@
 
 use muster_model::{AfterStop, GangPhase, JobId, JobPhase, RoleIndex};
 
+use super::finish::StopCause;
 use super::{array, finish, generation, placement, restart, set_job_phase, stop, survivors};
 use crate::downloads;
 use crate::draft::Draft;
@@ -29,12 +30,13 @@ pub(crate) fn settle(draft: &mut Draft<'_>, job: JobId) {
         {
             generation::open(draft, job);
         }
-        GangPhase::Running if has_succeeded(draft, job) => finish::succeed(draft, job),
+        GangPhase::Running if has_succeeded(draft, job) => finish::succeed_when_done(draft, job),
+        GangPhase::Finishing => finish::succeed_when_done(draft, job),
         // The last replicas succeeded while the gang was being stopped, so nothing is left to run.
         GangPhase::Waiting
             if draft.expect_job(job).gang.parallelism.is_some() && has_succeeded(draft, job) =>
         {
-            finish::succeed(draft, job);
+            finish::succeed(draft, job, StopCause::Interrupted);
         }
         GangPhase::Waiting | GangPhase::Running if array::has_failed(draft, job) => {
             array::fail(draft, job);
@@ -51,14 +53,14 @@ pub(crate) fn settle(draft: &mut Draft<'_>, job: JobId) {
         // The deciding ranks succeeded before the stop order reached them. Another rank's failure
         // does not undo that.
         GangPhase::Stopping { next: AfterStop::EvaluateFailure } if has_succeeded(draft, job) => {
-            finish::succeed(draft, job);
+            finish::succeed(draft, job, StopCause::Interrupted);
         }
         // The same applies to a gang that was being evicted or resized.
         GangPhase::Stopping { next: AfterStop::Requeue | AfterStop::Resize }
             if has_succeeded(draft, job)
                 && draft.expect_status(job).phase == JobPhase::Restarting =>
         {
-            finish::succeed(draft, job);
+            finish::succeed(draft, job, StopCause::Interrupted);
         }
         GangPhase::Draining { .. } if gang.all_exited() => finish::release(draft, job),
         GangPhase::Stopping { next } if gang.all_exited() => after_stop(draft, job, next),

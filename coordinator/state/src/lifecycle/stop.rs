@@ -21,7 +21,10 @@ pub(crate) fn stop(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
             draft.cancel_timer(job, TimerKind::Backoff);
             begin(draft, job, next);
         }
-        GangPhase::Preparing | GangPhase::Running | GangPhase::Draining { .. } => {
+        GangPhase::Preparing
+        | GangPhase::Running
+        | GangPhase::Draining { .. }
+        | GangPhase::Finishing => {
             draft.cancel_timer(job, TimerKind::Drain);
             begin(draft, job, next);
         }

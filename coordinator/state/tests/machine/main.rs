@@ -17,6 +17,7 @@ mod elastic;
 mod encryption;
 mod faults;
 mod findings;
+mod finishing;
 mod first_fit;
 mod local_checkpoints;
 mod migration;

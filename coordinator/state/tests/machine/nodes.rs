@@ -242,7 +242,7 @@ fn what_is_left_of_a_succeeded_gang_leaves_a_drained_node_whatever_its_restart_p
     let never = Shape { restart: RestartPolicy::Never, ..Shape::ddp(3) };
     let (mut world, job) = running(&never);
     world.end(rank(job, 0), ExitStatus::Code(0));
-    assert!(matches!(world.gang_phase(job), GangPhase::Draining { .. }));
+    assert_eq!(world.gang_phase(job), GangPhase::Finishing);
     let gang_node = node(nodes_of(&world, job)[3]);
     world.cordon(gang_node, true).unwrap();
     world.evict(job, gang_node, Some(Millis(0))).unwrap();

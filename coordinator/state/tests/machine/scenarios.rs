@@ -363,29 +363,6 @@ fn a_worker_that_fails_by_itself_is_named_after_the_success() {
 }
 
 #[test]
-fn leftover_workers_get_their_grace_after_the_master_succeeded() {
-    let (mut world, job) = running(&Shape::ddp(3));
-    world.end(rank(job, 0), ExitStatus::Code(0));
-    assert_eq!(world.phase(job), Some(JobPhase::Succeeded));
-    let GangPhase::Draining { until } = world.gang_phase(job) else {
-        panic!("{:?}", world.gang_phase(job))
-    };
-    assert_eq!(until, world.now.plus(Millis::from_secs(30)));
-    world.settle();
-    world.end(rank(job, 1), ExitStatus::Code(0));
-    assert!(matches!(world.gang_phase(job), GangPhase::Draining { .. }));
-    world.end(rank(job, 3), ExitStatus::Signal(9));
-    let has_event = world.state.tables().events.iter().any(|(_, event)| {
-        event.reason == "ReplicaFailed".into() && event.message.starts_with("worker-2 ended")
-    });
-    assert!(has_event, "nobody would miss it otherwise");
-    world.advance(Millis::from_secs(30));
-    world.settle();
-    assert_eq!(world.gang_phase(job), GangPhase::Released);
-    assert_eq!(world.phase(job), Some(JobPhase::Succeeded));
-}
-
-#[test]
 fn clean_pod_policies_remove_what_they_say() {
     for (policy, kept) in
         [(CleanPodPolicy::None, 3), (CleanPodPolicy::Running, 2), (CleanPodPolicy::All, 0)]

@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use muster_model::{Namespace, ObjectMeta};
 use serde_json::Value;
 
+use crate::parse::cursor::JsonCursor;
 use crate::parse::document::parse_documents;
 
 pub(crate) const CLUSTER: &str = "ClusterTrainingRuntime";
@@ -82,6 +83,15 @@ impl Runtimes {
     pub(super) fn find(&self, kind: &str, namespace: &str, name: &str) -> Option<&Value> {
         let namespace = (kind == NAMESPACED).then(|| namespace.to_owned());
         self.runtimes.get(&(namespace, name.to_owned()))
+    }
+
+    /// Returns the runtime that a TrainJob refers to, as JSON, unless it is a built-in one.
+    pub(crate) fn copy_for(&self, spec: &JsonCursor<'_>, namespace: &str) -> Option<String> {
+        let reference = spec.field("runtimeRef");
+        let kind = reference.field("kind").nonempty().unwrap_or(CLUSTER);
+        let name = reference.field("name").nonempty()?;
+        let runtime = self.find(kind, namespace, name)?;
+        (SHIPPED.find(kind, namespace, name) != Some(runtime)).then(|| runtime.to_string())
     }
 
     /// The names that a job of this namespace may refer to.

@@ -207,7 +207,7 @@ fn is_stopping(gang: &Gang) -> bool {
 
 /// Reports all jobs that must not restart, before any gang is evicted.
 fn check_restart_policies(remaining: &Remaining, args: &Drain) -> Result<(), Failure> {
-    // A gang in the phase Draining has succeeded, so it does not restart.
+    // A gang in the phase Draining only waits for its last ranks, and does not restart.
     let would_restart = |gang: &&Gang| {
         !is_stopping(gang) && GangStage::named(&gang.phase) != Some(GangStage::Draining)
     };
