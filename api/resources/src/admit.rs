@@ -356,6 +356,7 @@ fn admit_job(
         check_replica_names(gang, name, &mut findings);
     }
 
+    let runtime = context.runtimes.copy_for(&job.spec, job.namespace);
     let accepted = findings.finish().and_then(|warnings| {
         // If there are no errors, the name, namespace and gang are all present.
         let complete = (name, metadata.namespace.clone(), gang);
@@ -370,10 +371,10 @@ fn admit_job(
         errors,
     })?;
     Ok(Admitted {
-        runtime: context.runtimes.copy_for(&job.spec, job.namespace),
         key: JobKey { namespace, kind: kind_info.job_kind(), name },
         gang,
         workflow,
+        runtime,
         warnings,
         submit_dir: options.submit_dir.map(str::to_owned),
         labels: metadata.labels.clone(),
