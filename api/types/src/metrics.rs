@@ -61,7 +61,8 @@ pub enum MetricsSource {
     Files {
         /// Their paths, by the names under which they are reported.
         paths: BTreeMap<String, String>,
-        /// The metric under which a shim of 0.2 reports an error.
+        /// The name of the error in outputs that are stored as metrics. Only the migration reads
+        /// it.
         #[serde(rename = "trouble")]
         error_metric: String,
     },

@@ -1,15 +1,12 @@
 //! What a step of a pipeline returns.
-//!
-//! Version 0.2 requests, reports and stores outputs as metrics. All conversions from and to that
-//! form are here.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{GangSpec, Metric, MetricsSource, MetricsSpec, Millis, Rank, Timestamp};
+use crate::{GangSpec, MetricsSource, MetricsSpec, Millis, Rank};
 
-/// The metric that holds [`StepOutputs::error`] for version 0.2.
+/// See `error_metric` of [`MetricsSource::Files`].
 const ERROR_METRIC: &str = "/trouble";
 
 /// The outputs of a step, which its shim reads when the main container has ended.
@@ -25,8 +22,7 @@ pub struct StepOutputs {
 }
 
 impl StepOutputs {
-    /// Returns the specification that makes a shim read these paths, by name. Shims of 0.2
-    /// understand it, too.
+    /// Returns the specification that makes a shim read these paths, by name.
     pub fn request(paths: BTreeMap<String, String>) -> MetricsSpec {
         MetricsSpec {
             rank: Rank(0),
@@ -34,13 +30,6 @@ impl StepOutputs {
             source: MetricsSource::Files { paths, error_metric: ERROR_METRIC.into() },
             interval: Millis(0),
         }
-    }
-
-    /// Converts the outputs for a coordinator of version 0.2, which ignores their times.
-    pub fn into_metrics(self) -> Vec<Metric> {
-        let error = self.error.map(|error| (ERROR_METRIC.to_owned(), error));
-        let values = self.values.into_iter().chain(error);
-        values.map(|(name, value)| Metric::new(name, Timestamp(0), value)).collect()
     }
 }
 

@@ -133,7 +133,7 @@ pub struct TrainingReport {
 pub struct Offer {
     pub request: SaveId,
     pub step: TrainingStep,
-    /// `None` from a shim older than 0.3, whose processes save without waiting for the others.
+    /// `None` if the processes save without waiting for the others.
     #[serde(default)]
     pub arrival: Option<Arrival>,
 }
@@ -158,7 +158,7 @@ pub enum Gathering {
     NotBegun,
     /// Some wait there for the others.
     Begun,
-    /// All have, so they may save. A coordinator older than 0.3 does not track this.
+    /// All have, so they may save.
     #[default]
     Complete,
 }

@@ -7,7 +7,7 @@
 //! built at admission, so later changes to a runtime do not affect the job.
 //!
 //! A runtime whose jobs are ordered expands into a [`Workflow`]. It also expands into a single
-//! gang, as which release 0.3 runs it: the trainer's job first, then the others in the runtime's
+//! gang: the trainer's job first, then the others in the runtime's
 //! order. A job that others wait for with `dependsOn` and `Complete` is no role of that gang: its
 //! containers run as init containers of the waiting jobs.
 

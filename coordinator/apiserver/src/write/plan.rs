@@ -353,7 +353,7 @@ impl Planner<'_> {
                 .find(|(_, node)| node.capacity.get(&amd) > 0 && !assigns_amd_gpus(node))?;
             return Some(format!(
                 "node {} counts {amd}, but assigns no such device to a replica, so the job may \
-                 train on the CPU; run `muster doctor` there, and upgrade an agent before 0.4",
+                 train on the CPU; run `muster doctor` there",
                 node.name
             ));
         }
