@@ -3,11 +3,11 @@
 use muster_model::curves::{CurveReport, Point, ReportedCurve, Series};
 use muster_model::{
     Action, Admission, Exit, ExitStatus, Metric, NodeId, NodeName, Placement, ReplicaPhase,
-    Resources,
+    Resources, StepOutputs,
 };
 use muster_state::{
-    Accepted, Body, Job, NodeUnreachable, Order, RegisterNode, ReplicaReport, ReportReplicas,
-    Reported,
+    Accepted, Body, DataCommand, Job, NodeUnreachable, Order, RegisterNode, ReplicaReport,
+    ReportReplicas, Reported,
 };
 
 use crate::member::Member;
@@ -53,6 +53,8 @@ impl Node {
         };
         let registered = member.command(Body::RegisterNode(register)).into_result();
         let Ok(Accepted::Registered(id)) = registered else { panic!("{registered:?}") };
+        let listed = DataCommand::Listed { node: id, volume: name.into() };
+        member.command(Body::Data(Box::new(listed))).into_result().expect("the node exists");
         Self { id, ran: Vec::new(), curve: None }
     }
 
@@ -92,11 +94,16 @@ impl Node {
                 Order::Run(_) => {
                     let job = state.job(id.job).expect("it runs");
                     let Played { values, exit_code } = program(job);
-                    let metrics = values
-                        .into_iter()
-                        .map(|(name, value)| Metric::new(name, member.now(), value));
                     report(Reported::Running);
-                    report(Reported::Metrics(metrics.collect()));
+                    report(if job.gang.has_outputs() {
+                        Reported::Outputs(StepOutputs {
+                            values: values.into_iter().collect(),
+                            error: None,
+                        })
+                    } else {
+                        let metric = |(name, value)| Metric::new(name, member.now(), value);
+                        Reported::Metrics(values.into_iter().map(metric).collect())
+                    });
                     if let Some((name, count)) = self.curve {
                         let points = (1..=count).map(|step| Point::new(step, 0.5)).collect();
                         let numbered = Series { points, is_thinned: false };

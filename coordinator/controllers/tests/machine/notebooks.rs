@@ -97,6 +97,12 @@ fn a_restarted_notebook_is_held_to_its_node_if_its_home_has_no_record() {
         (&json!("Stopped"), &json!([]))
     );
     assert!(selectors(&cluster).is_empty());
+
+    let (key, record) =
+        cluster.member.state.copies_of_claim("team", "lab-workspace").next().unwrap();
+    let removal = DataUpdate { key: key.clone(), before: Some(record.clone()), after: None };
+    let command = Body::Data(Box::new(DataCommand::Update(vec![removal])));
+    cluster.member.command(command).into_result().unwrap();
     cluster.annotate(&notebook, json!({}));
     assert_eq!(selectors(&cluster), [json!({"kubernetes.io/hostname": "n"})]);
 }

@@ -128,7 +128,8 @@ impl<'s> Claim<'s> {
         }
 
         // A job that asks for another node by itself gets the copy that this node has.
-        self.usable_nodes(&others, &rules).map(Some).or(Err(problem))
+        let nodes = self.usable_nodes(&others, &rules).unwrap_or_default();
+        if nodes.is_empty() { Err(problem) } else { Ok(Some(nodes)) }
     }
 
     /// Returns the nodes on which a replica can use one of `copies`, or else the problem of the
