@@ -1,7 +1,6 @@
 //! Reads the run that is repeated, which the coordinator of a Slurm job may have.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 
 use muster_client::{Client, api};
 use muster_model::run_record::RunRecord;
