@@ -28,7 +28,7 @@ fn events(world: &World, reason: &str) -> Vec<(Severity, String)> {
 
 #[test]
 fn the_job_runs_until_its_last_worker_has_ended() {
-    let mut world = World::with_nodes(&[4]);
+    let mut world = World::with_scheduler(&[4]);
     let job = without_master(&mut world, &Shape::ddp(3));
     world.advance(Millis::from_secs(86_400));
     world.end(rank(job, 1), ExitStatus::Code(0));
@@ -47,7 +47,7 @@ fn the_job_runs_until_its_last_worker_has_ended() {
 
 #[test]
 fn idle_workers_are_stopped_and_named() {
-    let mut world = World::with_nodes(&[4]);
+    let mut world = World::with_scheduler(&[4]);
     let job = without_master(&mut world, &Shape::ddp(3));
     world.end(rank(job, 1), ExitStatus::Code(0));
     let [(id, fence, awaited)] = &world.state.finishing_gangs()[..] else { panic!("no gang") };
@@ -64,7 +64,7 @@ fn idle_workers_are_stopped_and_named() {
 #[test]
 fn the_clean_pod_policy_stops_the_workers_at_once() {
     let run_policy = RunPolicy { clean_pod_policy: CleanPodPolicy::All, ..RunPolicy::default() };
-    let mut world = World::with_nodes(&[4]);
+    let mut world = World::with_scheduler(&[4]);
     let job = without_master(&mut world, &Shape { run_policy, ..Shape::ddp(1) });
     assert_eq!(world.phase(job), Some(JobPhase::Succeeded));
     assert!(matches!(events(&world, "ReplicaStopped")[..], [(Severity::Normal, _)]));
@@ -72,7 +72,7 @@ fn the_clean_pod_policy_stops_the_workers_at_once() {
 
 #[test]
 fn a_replica_that_only_serves_is_not_awaited() {
-    let mut world = World::with_nodes(&[4]);
+    let mut world = World::with_scheduler(&[4]);
     let mut create = world.new_job("ddp", &Shape::ddp(1));
     create.gang.roles[1].serves = true;
     let job = world.submit_job(create).unwrap();
@@ -85,7 +85,7 @@ fn a_replica_that_only_serves_is_not_awaited() {
 #[test]
 fn the_time_limit_fails_a_job_whose_workers_have_not_finished() {
     let run_policy = RunPolicy { active_deadline: Some(Millis(60_000)), ..RunPolicy::default() };
-    let mut world = World::with_nodes(&[4]);
+    let mut world = World::with_scheduler(&[4]);
     let job = without_master(&mut world, &Shape { run_policy, ..Shape::ddp(1) });
     world.advance(Millis(60_000));
     assert_eq!(world.phase(job), Some(JobPhase::Failed));

@@ -241,6 +241,7 @@ fn an_eviction_is_undone_by_nothing_but_deletion_and_suspension() {
 fn what_is_left_of_a_succeeded_gang_leaves_a_drained_node_whatever_its_restart_policy() {
     let never = Shape { restart: RestartPolicy::Never, ..Shape::ddp(3) };
     let (mut world, job) = running(&never);
+    world.announce(env!("CARGO_PKG_VERSION")).unwrap();
     world.end(rank(job, 0), ExitStatus::Code(0));
     assert_eq!(world.gang_phase(job), GangPhase::Finishing);
     let gang_node = node(nodes_of(&world, job)[3]);
