@@ -48,18 +48,6 @@ not_in_nav: |
   /development/adr/[0-9]*.md
   /reference/errors/M*.md
 
-extra:
-  # Messages of earlier releases print these paths. They are neither in the navigation nor in the search.
-  moved_pages:
-    - annotations.md
-    - errors/README.md
-    - model-servers.md
-    - pipelines.md
-    - queues.md
-    - reference/cluster/user-namespaces.md
-    - reference/training/resuming.md
-    - serving.md
-
 # xtask/manual/repository_links.py makes the pages below repository/ from the files of that name.
 nav:
   - Introduction: index.md

@@ -26,7 +26,7 @@ def _linked_pages(index: File) -> set[str]:
 def on_files(files: Files, config: MkDocsConfig) -> None:
     """Warns of each page that its index does not link to, which fails a strict build."""
     pages = {file.src_uri: file for file in files.documentation_pages() if not file.generated_by}
-    for path in sorted(pages.keys() - {_MAIN_INDEX, *config.extra["moved_pages"]}):
+    for path in sorted(pages.keys() - {_MAIN_INDEX}):
         index = posixpath.join(posixpath.dirname(path), "README.md")
         if index == path or index not in pages:
             index = _MAIN_INDEX

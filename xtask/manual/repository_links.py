@@ -111,8 +111,6 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     repository = _Repository(Path(config.config_file_path).parent)
     for file in files.documentation_pages():
         file.content_string = repository.rewrite_links(file.content_string, _MANUAL + file.src_uri)
-        if file.src_uri in config.extra["moved_pages"]:
-            file.inclusion = InclusionLevel.NOT_IN_NAV
 
     added: set[str] = set()
     while missing := repository.wanted - added:
@@ -128,8 +126,6 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 
 def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Files) -> None:
-    """Keeps moved pages, and copies that are not in the navigation, out of the search."""
-    path = page.file.src_uri
-    is_unlisted_copy = path.startswith(_COPIES) and page.parent is None
-    if is_unlisted_copy or path in config.extra["moved_pages"]:
+    """Keeps the copies that are not in the navigation out of the search."""
+    if page.file.src_uri.startswith(_COPIES) and page.parent is None:
         page.meta["search"] = {"exclude": True}

@@ -9,11 +9,9 @@ from pathlib import Path
 CONFIGURATION = f"""
 site_name: Test
 hooks: [{Path(__file__).resolve().parents[1] / "complete_index.py"}]
-extra: {{moved_pages: [moved.md]}}
 """
 PAGES = {
     "index.md": "[guide](guides/listed.md#start) [errors](errors/README.md)",
-    "moved.md": "",
     "guides/listed.md": "# Start",
     "errors/README.md": "[M1](M1.md)",
     "errors/M1.md": "",
