@@ -75,11 +75,17 @@ struct Kills {
 }
 
 /// Repeatedly kills a rank that is training. It calls `before_kill` after each delay.
-fn kills(folder: &Path, ranks: usize, delays: &[Duration], before_kill: impl Fn()) -> Kills {
+fn kills(
+    folder: &Path,
+    ranks: usize,
+    earlier_kills: usize,
+    delays: &[Duration],
+    before_kill: impl Fn(),
+) -> Kills {
     let mut kills = Kills::default();
-    let mut victim = stepped(folder, ranks, 0);
+    let mut victim = stepped(folder, ranks, earlier_kills);
     let mut killed = Instant::now();
-    for (restarts, delay) in (1..).zip(delays) {
+    for (restarts, delay) in (earlier_kills + 1..).zip(delays) {
         until_within(2 * GOODPUT_INTERVAL, "the next fault is due", || {
             (killed.elapsed() >= *delay).then_some(())
         });
@@ -124,7 +130,7 @@ fn torchrun(bin: &Path, script: &str, workers: u32) -> Samples {
     let mut command = torchrun_command(bin, RANK_COUNT, script, folder.path());
     command.env("LOADER_WORKERS", workers.to_string());
     while_running(command, || {
-        kills(folder.path(), RANK_COUNT, &[Duration::ZERO; 5], || ()).recoveries
+        kills(folder.path(), RANK_COUNT, 0, &[Duration::ZERO; 5], || ()).recoveries
     })
 }
 
@@ -176,8 +182,10 @@ fn restarts(cluster: &Cluster) {
             let job = format!("{name}-{how}");
             let options = format!("{limit}--env LOADER_WORKERS={workers} {launcher}");
             let folder = submit(cluster, &job, &options, &script);
+            // On busy cores, a young job gets its standbys only after its first failure.
+            kills(&folder, RANK_COUNT, 0, &[Duration::ZERO], || ());
             let wait = || wait_until_warm(cluster, &job);
-            let ours = kills(&folder, RANK_COUNT, &[RESTART_INTERVAL; 3], wait).recoveries;
+            let ours = kills(&folder, RANK_COUNT, 1, &[RESTART_INTERVAL; 3], wait).recoveries;
             timed(&mut cluster.muster(&["delete", &job]));
 
             let bin = programs_beside(&stepped(&folder, RANK_COUNT, 0).torch);
@@ -220,7 +228,7 @@ fn run_undisturbed(bin: &Path, ranks: usize, variables: &[(&str, &str)]) -> Temp
     folder
 }
 
-/// The steps take long enough to include the preparation of a standby, which is paid once.
+/// The steps take long enough to show it if a standby takes their cores.
 fn steps(cluster: &Cluster) {
     let count = rounds(400).max(2).to_string();
     let mut medians = [Samples::default(), Samples::default()];
@@ -259,7 +267,7 @@ impl Disturbed {
         let delays: &[_] = if is_measurement() { &delays } else { &[Duration::ZERO] };
         stepped(folder, ranks, 0);
         let started = Instant::now();
-        let Kills { times, recoveries } = kills(folder, ranks, delays, || ());
+        let Kills { times, recoveries } = kills(folder, ranks, 0, delays, || ());
         let elapsed = started.elapsed().as_secs_f64();
 
         let first_steps = measured(folder, "first");

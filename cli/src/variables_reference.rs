@@ -65,7 +65,8 @@ const SECTIONS: [Section; 5] = [
             (
                 "MUSTER_STANDBY_AFTER",
                 "The seconds after which the agent prepares a job's \
-                 [standby](training/warm-starts.md), or `never`; 10 by default",
+                 [standby](training/warm-starts.md#standbys), or `never`. By default, it waits \
+                 until that hardly slows the job down",
             ),
             (
                 "MUSTER_OPEN_STORE",

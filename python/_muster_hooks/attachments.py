@@ -1,6 +1,7 @@
 """Attaches the hooks of a library once the program has imported it.
 
-This file runs in every observed Python, so it only waits for those imports.
+This file runs in every observed Python, so it only waits for those imports. It also measures how
+long all imports take, which decides when the job can afford a standby.
 """
 
 from __future__ import annotations
@@ -65,13 +66,45 @@ def _attach(library: str) -> None:
         report_failure(library, error)
 
 
+class _ImportClock:
+    """Adds up the time of the imports, and keeps it in a file for the shim."""
+
+    _RECORD_INTERVAL_SECONDS = 0.1
+
+    def __init__(self) -> None:
+        # Python has a lock for each module that is being imported.
+        self._unfinished = sys.modules["_frozen_importlib"]._module_locks
+        self._clock = os.times
+        self._open = open
+        self._previous = self._clock().elapsed
+        self._seconds = 0.0
+        self._next_record = 0.0
+
+    def note_search(self) -> None:
+        """Counts the time since the previous search, if this one is part of another import."""
+        now = self._clock().elapsed
+        if len(self._unfinished) > 1:
+            self._seconds += now - self._previous
+        self._previous = now
+        if self._seconds >= self._next_record:
+            self._next_record = self._seconds + self._RECORD_INTERVAL_SECONDS
+            try:
+                with self._open(f"{FOLDER}/import-times/{os.getpid()}", "wb") as record:
+                    record.write(b"%d\n" % (self._seconds * 1000))
+            except OSError:
+                # The replica gets no standby, so the shim has not created the folder.
+                self._next_record = float("inf")
+
+
 class _Finder:
     """Lets the other finders find a library, and attaches to it once it has been imported."""
 
     def __init__(self) -> None:
         self._is_searching = False
+        self._clock = _ImportClock()
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
+        self._clock.note_search()
         # Another finder may delegate to all finders in the same way.
         if name not in ATTACHMENTS or self._is_searching or name in sys.modules:
             return None

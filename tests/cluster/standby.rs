@@ -2,6 +2,7 @@
 
 mod compiler;
 mod memory;
+mod timing;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,8 +27,13 @@ struct Project {
 
 impl Project {
     fn create() -> Self {
+        Self::with_standbys_after("0")
+    }
+
+    /// An empty `delay` selects the default.
+    fn with_standbys_after(delay: &str) -> Self {
         let mut instance = Instance::new();
-        instance.environment.push(("MUSTER_STANDBY_AFTER".into(), "0".into()));
+        instance.environment.push(("MUSTER_STANDBY_AFTER".into(), delay.into()));
         instance.start(Role::Up);
         instance.wait_until_ready();
 
@@ -90,7 +96,7 @@ impl Project {
     fn kill(&self, generation: u32) {
         let pid = self.report(generation, 0)["pid"].as_i64().unwrap();
         self.write(&format!("killed-{generation}"), "");
-        kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
+        kill(pid.try_into().unwrap());
     }
 
     fn delete(&self) {
@@ -104,6 +110,10 @@ impl Project {
             fs::read_dir(&replicas).unwrap().next().is_none().then_some(())
         });
     }
+}
+
+fn kill(pid: i32) {
+    kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
 }
 
 fn assert_same_observations(warm: &Value, cold: &Value) {

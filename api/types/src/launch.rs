@@ -127,6 +127,9 @@ pub struct LaunchSpec {
     /// Whether the cluster has no other node.
     #[serde(default)]
     pub only_node: bool,
+    /// Whether the job has had a failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
     /// The replica's claims by name. Empty while the coordinator keeps no records of claims.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, ClaimCopy>,

@@ -132,9 +132,12 @@ pub struct Launch {
     /// Whether it is a [standby](crate::standby) that the coordinator has not asked for yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_standby: bool,
-    /// How long it runs before it gets a standby of its own, if it gets one.
+    /// How long it runs at least before it gets a standby of its own, if it gets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_after: Option<Millis>,
+    /// Whether that standby waits for idle cores while the job is young and has not failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standby_needs_idle_cores: bool,
 }
 
 /// How a replica is confined to its account.

@@ -6,7 +6,7 @@
 //! an interpreter, and lets it run the program if they are equal.
 
 mod calls;
-pub(crate) mod compiler_imports;
+mod import_records;
 mod interpreters;
 mod ports;
 mod stand_ins;
@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use calls::PythonCall;
 pub(crate) use calls::{Renaming, python_calls};
+pub(crate) use import_records::ImportRecords;
 pub(crate) use interpreters::{Interpreters, PLANNER_ARGUMENTS};
 pub(crate) use ports::{PortUse, next_context, preferred_port};
 pub(crate) use stand_ins::StandIns;
@@ -32,6 +33,9 @@ pub struct Forecast {
     /// The expected addresses and ports.
     pub next: GenerationContext,
     pub calls: Vec<PythonCall>,
+    /// Whether the standby is worth its imports only if they take no cores from the job.
+    #[serde(default)]
+    pub needs_idle_cores: bool,
 }
 
 impl Forecast {

@@ -92,6 +92,7 @@ pub(crate) fn replica(job: &Uid, main: ContainerSpec) -> LaunchSpec {
         fetch_from: None,
         shared_gpu: None,
         only_node: false,
+        has_failed: false,
         downloads: Default::default(),
         claims: Default::default(),
         metrics: None,

@@ -27,7 +27,7 @@ pub struct PythonCall {
     pub(crate) directory: String,
     /// Its variables in their order. Those without a value have the container's.
     pub(super) variables: Vec<(String, Option<String>)>,
-    /// Its [record](super::compiler_imports), or nothing.
+    /// Its [record](super::ImportRecords::Compiler), or nothing.
     #[serde(default)]
     pub(crate) compiler_import: String,
 }

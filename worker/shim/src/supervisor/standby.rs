@@ -15,7 +15,7 @@ use crate::program::{self, ProcessContext, Program};
 use crate::protocol::Report;
 use crate::spawn::Input;
 use crate::standby::{
-    self, Forecast, Interpreters, PLANNER_ARGUMENTS, PythonCall, Readiness, Renaming,
+    self, Forecast, ImportRecords, Interpreters, PLANNER_ARGUMENTS, PythonCall, Readiness, Renaming,
 };
 use crate::watch::Watch;
 
@@ -24,6 +24,9 @@ const MIN_INSPECTION_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INSPECTION_INTERVAL: Duration = Duration::from_secs(60);
 /// Each forecast repeats the imports, so a program that keeps starting other Pythons gets no more.
 const MAX_FORECASTS: u32 = 5;
+/// A job that has run this many times as long as its imports took loses at most 2 % of its time if
+/// a standby repeats them on its cores.
+const RUN_TIME_PER_IMPORT_TIME: u32 = 50;
 /// A report has to fit into the buffer of the control socket.
 const MAX_FORECAST_BYTES: usize = 128 << 10;
 const EARLY_FAILURE_WINDOW: Duration = Duration::from_secs(10);
@@ -38,6 +41,20 @@ pub(super) struct Forecaster {
     started_with: GenerationContext,
     calls: Vec<PythonCall>,
     forecast_count: u32,
+    started: Instant,
+    /// How long it took until the first calls were seen. It stands for the time of the imports in a
+    /// program that is not observed.
+    time_to_first_calls: Option<Duration>,
+    needs_idle_cores: bool,
+}
+
+impl Forecaster {
+    /// Returns the time from which the imports are cheap enough for busy cores, if that is known.
+    fn affordable_from(&self, import_times: &BTreeMap<i32, String>) -> Option<Instant> {
+        let times = import_times.values().filter_map(|text| text.trim().parse::<u32>().ok());
+        let longest = times.max().map(|millis| Duration::from_millis(millis.into()));
+        Some(self.started + longest.or(self.time_to_first_calls)? * RUN_TIME_PER_IMPORT_TIME)
+    }
 }
 
 impl Supervisor {
@@ -57,6 +74,9 @@ impl Supervisor {
             started_with: context.clone(),
             calls: Vec::new(),
             forecast_count: 0,
+            started: Instant::now(),
+            time_to_first_calls: None,
+            needs_idle_cores: self.launch.standby_needs_idle_cores && !self.launch.spec.has_failed,
         });
     }
 
@@ -101,7 +121,7 @@ impl Supervisor {
         forecaster.next_inspection = now + forecaster.interval;
         forecaster.interval = (forecaster.interval * 2).min(MAX_INSPECTION_INTERVAL);
 
-        let records = standby::compiler_imports::collect(&self.directory);
+        let records = ImportRecords::Compiler.collect(&self.directory);
         let mut is_changed = false;
         if self.phase == Phase::Running && forecaster.forecast_count < MAX_FORECASTS {
             let calls = self.python_calls(&forecaster.started_with, records);
@@ -111,9 +131,22 @@ impl Supervisor {
             if is_changed {
                 forecaster.calls = calls;
                 forecaster.forecast_count += 1;
+                forecaster.time_to_first_calls.get_or_insert(now - forecaster.started);
             } else if forecaster.calls.is_empty() {
                 let reason = "it runs no Python that a standby could replace";
                 self.control.report_change(Report::Readiness(Readiness::NotYet(reason.into())));
+            }
+        }
+
+        let import_times = ImportRecords::Time.collect(&self.directory);
+        if forecaster.needs_idle_cores
+            && let Some(affordable) = forecaster.affordable_from(&import_times)
+        {
+            if affordable <= now {
+                forecaster.needs_idle_cores = false;
+                is_changed = true;
+            } else {
+                forecaster.next_inspection = forecaster.next_inspection.min(affordable);
             }
         }
 
@@ -148,6 +181,9 @@ impl Supervisor {
             started_with: forecaster.started_with.clone(),
             next: standby::next_context(&self.launch.spec.job_uid, opened),
             calls: forecaster.calls.clone(),
+            // A replica changes its generation if it survives the failure of another.
+            needs_idle_cores: forecaster.needs_idle_cores
+                && opened.generation == forecaster.started_with.generation,
         };
         if crate::protocol::line(&forecast).len() > MAX_FORECAST_BYTES {
             let reason = "its commands and variables are too long for a standby";

@@ -229,7 +229,8 @@ pub(crate) fn precede_sitecustomize(environment: &mut [(String, String)], direct
 
 /// Makes every Python of a replica record what its standby has to know.
 pub(crate) fn install_import_observer(directory: &Path) -> io::Result<()> {
-    fs::create_dir(crate::standby::compiler_imports::folder(directory))?;
+    fs::create_dir(crate::standby::ImportRecords::Compiler.folder(directory))?;
+    fs::create_dir(crate::standby::ImportRecords::Time.folder(directory))?;
     install_hooks(directory)
 }
 

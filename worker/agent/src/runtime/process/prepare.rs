@@ -39,7 +39,6 @@ use super::kept_tmp;
 use super::kernels::KernelCache;
 use super::shared::{Key, Shared};
 use super::shim_link::ShimLink;
-use super::sweep;
 use crate::runtime::images::{ExecutionEnvironment, Gang, ImageLock, ImageRequest, Logins, Source};
 
 /// Tracks work on an image. The work ends soon after the last replica stops waiting for it. The
@@ -355,7 +354,7 @@ fn create_replica(
     let result = try_create_replica(shared, request, node);
     if result.is_err() {
         cgroups.named(&name).remove();
-        let _ = sweep::remove_directory(&path);
+        let _ = muster_disk::remove_tree(&path);
     }
     result
 }
@@ -383,7 +382,7 @@ fn try_create_replica(
     };
 
     // Discard any partial directory left by a killed agent.
-    sweep::remove_directory(&path)
+    muster_disk::remove_tree(&path)
         .and_then(|()| muster_disk::create_private_dir(&path))
         .map_err(|error| failed("the replica's directory", &error))?;
     muster_disk::create_private_dir(&shared.data.logs_of(&spec.job_uid))
@@ -427,6 +426,7 @@ fn try_create_replica(
         isolation: None,
         is_standby: purpose == Purpose::Standby,
         standby_after: None,
+        standby_needs_idle_cores: false,
         spec,
     };
     launch.gpu_isolation = gpu_access::isolate(shared, &launch, account.map(|account| account.uid));
@@ -441,7 +441,7 @@ fn try_create_replica(
     if let Err(error) = shared.fork_servers.offer(&mut launch, &environments, &shared.data) {
         tracing::warn!(replica = launch.spec.name, %error, "no warm start");
     }
-    launch.standby_after = shared.standbys.delay_for(&launch);
+    shared.standbys.schedule(&mut launch);
 
     if let Some(module) = &shared.module {
         module.provide(&path, &launch);

@@ -4,6 +4,7 @@
 //! A standby is not a replica of the runtime: the coordinator does not know it, and it ends with
 //! the agent. It becomes one if the coordinator asks for exactly the replica that it has prepared.
 
+mod cores;
 mod memory;
 mod mount_sources;
 mod policy;
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use muster_model::{Fence, LaunchSpec, Millis, ReplicaId, Uid};
+use muster_model::{Fence, LaunchSpec, ReplicaId, Uid};
 use muster_shim::protocol::Order;
 use muster_shim::record::{self, LAUNCH_FILE, Launch};
 use muster_shim::standby::{Forecast, Readiness};
@@ -26,6 +27,8 @@ use super::directory;
 use super::prepare::{Environments, StartedShim, users_of};
 use super::shared::{Key, Shared};
 use crate::runtime::contract::EventKind;
+use cores::IdleCores;
+use policy::Timing;
 use task::Prepared;
 
 /// A shim sends forecasts less often, but a confined job can write its shim's reports.
@@ -39,6 +42,10 @@ struct Handle {
     predecessor: Key,
     job: Uid,
     gpus: Vec<u32>,
+    /// The forecast, apart from its need for idle cores.
+    forecast: Forecast,
+    /// Cancelled once the standby need not wait for idle cores.
+    is_due: CancellationToken,
     request: oneshot::Sender<Request>,
     /// Ends the standby. The handle stays, so that a replica with its name waits for that.
     dismissal: CancellationToken,
@@ -64,19 +71,21 @@ impl Handle {
 
 #[derive(Debug)]
 pub(super) struct Standbys {
-    /// How long a replica runs before it gets a standby. `None` if the agent prepares none.
-    delay: Option<Millis>,
+    timing: Timing,
+    idle_cores: IdleCores,
     handles: Mutex<BTreeMap<ReplicaId, Handle>>,
 }
 
 impl Standbys {
     pub(super) fn from_environment() -> Self {
-        Self { delay: policy::configured_delay(), handles: Mutex::default() }
+        let timing = Timing::from_environment();
+        Self { timing, idle_cores: IdleCores::default(), handles: Mutex::default() }
     }
 
-    /// Returns how long a replica runs before it gets a standby, if it gets one.
-    pub(super) fn delay_for(&self, launch: &Launch) -> Option<Millis> {
-        policy::delay_for(launch, self.delay).ok()
+    /// Tells the shim of a replica when that gets a standby, if it gets one.
+    pub(super) fn schedule(&self, launch: &mut Launch) {
+        launch.standby_after = policy::delay_for(launch, self.timing).ok();
+        launch.standby_needs_idle_cores = self.timing == Timing::Automatic;
     }
 
     /// Ends the standby of a replica that will not restart.
@@ -100,9 +109,9 @@ impl Standbys {
 
     /// Returns the readiness of a replica that has no standby yet.
     pub(super) fn initial_readiness(&self, launch: &Launch) -> Readiness {
-        match policy::delay_for(launch, self.delay) {
+        match policy::delay_for(launch, self.timing) {
             Ok(delay) => Readiness::NotYet(format!(
-                "it gets a standby once it has run for {} s",
+                "it gets no standby until it has run for {} s",
                 delay.0 / 1000
             )),
             Err(_) if muster_shim::warm::is_offered(launch) => Readiness::Warm,
@@ -117,18 +126,24 @@ pub(super) fn prepare(shared: &Arc<Shared>, predecessor: &Launch, mut forecast: 
     let fence = Fence { generation: forecast.next.generation, ..predecessor.spec.fence };
     let is_next = fence.generation > predecessor.spec.fence.generation
         && !shared.replicas().contains_key(&(key.0, fence));
-    if !is_next || shared.standbys.delay_for(predecessor).is_none() {
+    if !is_next || policy::delay_for(predecessor, shared.standbys.timing).is_err() {
         return;
     }
 
     let (request, requests) = oneshot::channel();
     let mut handles = shared.standbys.handles.lock();
     handles.retain(|_, handle| !handle.request.is_closed());
-    let is_recent = |handle: &Handle| {
-        handle.predecessor == key && handle.created.elapsed() < MIN_FORECAST_INTERVAL
-    };
-    if handles.get(&key.0).is_some_and(is_recent) {
-        return;
+    let is_due = CancellationToken::new();
+    if !std::mem::take(&mut forecast.needs_idle_cores) {
+        is_due.cancel();
+    }
+    if let Some(handle) = handles.get(&key.0).filter(|handle| handle.predecessor == key) {
+        if is_due.is_cancelled() {
+            handle.is_due.cancel();
+        }
+        if handle.forecast == forecast || handle.created.elapsed() < MIN_FORECAST_INTERVAL {
+            return;
+        }
     }
 
     let ended = CancellationToken::new();
@@ -137,6 +152,8 @@ pub(super) fn prepare(shared: &Arc<Shared>, predecessor: &Launch, mut forecast: 
         predecessor: key,
         job: predecessor.spec.job_uid.clone(),
         gpus: predecessor.gpus(),
+        forecast: forecast.clone(),
+        is_due: is_due.clone(),
         request,
         dismissal: dismissal.clone(),
         ended: ended.clone(),
@@ -154,6 +171,7 @@ pub(super) fn prepare(shared: &Arc<Shared>, predecessor: &Launch, mut forecast: 
         gpus,
         spec,
         forecast,
+        is_due,
         dismissal,
         _ended: ended.drop_guard(),
     };
@@ -205,6 +223,8 @@ async fn take_over(
     launch.spec.downloads.packages.clone_from(&spec.downloads.packages);
     // A new claim has files by now. The mounted directories themselves are compared below.
     launch.spec.claims.clone_from(&spec.claims);
+    // The failure that the standby was prepared for has happened by now.
+    launch.spec.has_failed = spec.has_failed;
     // Each Python compares its variables with those of its standby interpreter.
     launch.spec.role.env.clone_from(&spec.role.env);
     if launch.spec != *spec {

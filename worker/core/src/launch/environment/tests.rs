@@ -51,6 +51,7 @@ pub(crate) fn spec() -> LaunchSpec {
         fetch_from: None,
         shared_gpu: None,
         only_node: false,
+        has_failed: false,
         downloads: Default::default(),
         claims: Default::default(),
         metrics: None,

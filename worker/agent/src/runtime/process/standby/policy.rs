@@ -9,29 +9,43 @@ use crate::runtime::process::kept_tmp;
 use crate::runtime::process::warm::main_index;
 
 const DELAY_VARIABLE: &str = "MUSTER_STANDBY_AFTER";
+/// No standby starts earlier by default, because a shell script may start its Pythons late.
 const DEFAULT_DELAY: Millis = Millis(10_000);
 
-/// Returns the delay that the agent's environment sets, or `None` if it turns standbys off.
-pub(super) fn configured_delay() -> Option<Millis> {
-    parse_delay(std::env::var(DELAY_VARIABLE).ok().as_deref())
+/// When the replicas of a node get their standbys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Timing {
+    /// As soon as that hardly slows the job down, or once the job has failed.
+    Automatic,
+    /// After a fixed time, whatever that costs.
+    After(Millis),
+    Never,
 }
 
-fn parse_delay(text: Option<&str>) -> Option<Millis> {
-    match text {
-        None | Some("") => Some(DEFAULT_DELAY),
-        Some("never") => None,
-        Some(text) => Some(text.parse::<u32>().map_or_else(
-            |_| {
-                warn!("{DELAY_VARIABLE}={text} is ignored; use a number of seconds, or `never`");
-                DEFAULT_DELAY
-            },
-            |seconds| Millis(u64::from(seconds) * 1000),
-        )),
+impl Timing {
+    pub(super) fn from_environment() -> Self {
+        Self::parse(std::env::var(DELAY_VARIABLE).ok().as_deref())
+    }
+
+    fn parse(text: Option<&str>) -> Self {
+        match text {
+            None | Some("") => Self::Automatic,
+            Some("never") => Self::Never,
+            Some(text) => text.parse::<u32>().map_or_else(
+                |_| {
+                    warn!(
+                        "{DELAY_VARIABLE}={text} is ignored; use a number of seconds, or `never`"
+                    );
+                    Self::Automatic
+                },
+                |seconds| Self::After(Millis(u64::from(seconds) * 1000)),
+            ),
+        }
     }
 }
 
-/// Returns how long a replica runs before it gets a standby, or why it gets none.
-pub(super) fn delay_for(launch: &Launch, delay: Option<Millis>) -> Result<Millis, &'static str> {
+/// Returns how long a replica runs at least before it gets a standby, or why it gets none.
+pub(super) fn delay_for(launch: &Launch, timing: Timing) -> Result<Millis, &'static str> {
     let role = &launch.spec.role;
     let pod = &role.pod;
     let plan = &launch.containers[main_index(launch)];
@@ -54,7 +68,11 @@ pub(super) fn delay_for(launch: &Launch, delay: Option<Millis>) -> Result<Millis
     if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {
         return Err(reason);
     }
-    delay.ok_or("its node has MUSTER_STANDBY_AFTER=never")
+    match timing {
+        Timing::Automatic => Ok(DEFAULT_DELAY),
+        Timing::After(delay) => Ok(delay),
+        Timing::Never => Err("its node has MUSTER_STANDBY_AFTER=never"),
+    }
 }
 
 #[cfg(test)]
@@ -63,10 +81,10 @@ mod tests {
 
     #[test]
     fn the_delay_is_seconds_or_never() {
-        assert_eq!(parse_delay(Some("2")), Some(Millis(2000)));
-        assert_eq!(parse_delay(Some("never")), None);
+        assert_eq!(Timing::parse(Some("2")), Timing::After(Millis(2000)));
+        assert_eq!(Timing::parse(Some("never")), Timing::Never);
         for text in [None, Some(""), Some("soon"), Some("-1")] {
-            assert_eq!(parse_delay(text), Some(DEFAULT_DELAY));
+            assert_eq!(Timing::parse(text), Timing::Automatic);
         }
     }
 }

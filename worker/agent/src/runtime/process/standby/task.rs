@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::mount_sources::{self, FileId};
-use super::{Handle, Request, memory};
+use super::{Handle, Request, cores, memory};
 use crate::runtime::process::prepare::{self, Purpose, StartedShim};
 use crate::runtime::process::shared::{Key, NextStart, Shared};
 use crate::runtime::process::usage::MeasuredShim;
@@ -39,6 +39,7 @@ pub(super) struct Plan {
     pub(super) gpus: Vec<u32>,
     pub(super) spec: LaunchSpec,
     pub(super) forecast: Forecast,
+    pub(super) is_due: CancellationToken,
     pub(super) dismissal: CancellationToken,
     pub(super) _ended: DropGuard,
 }
@@ -62,7 +63,7 @@ impl Prepared {
         sweep::sweep(&self.path, &launch, true).await;
         replica::reap(Some(child)).await;
         sweep::remove_groups(launch.groups).await;
-        let _ = tokio::task::spawn_blocking(move || sweep::remove_directory(&self.path)).await;
+        let _ = tokio::task::spawn_blocking(move || muster_disk::remove_tree(&self.path)).await;
     }
 }
 
@@ -89,6 +90,14 @@ pub(super) fn spawn(
 
         // A replica with the standby's name waits for `requests` to close, so it stays open until
         // nothing of the standby is left.
+        tokio::select! {
+            biased;
+            _ = &mut requests => return Ok(()),
+            () = plan.dismissal.cancelled() => return Ok(()),
+            () = plan.is_due.cancelled() => {}
+            has_cores = wait_for_idle_cores(&shared, &plan) => if !has_cores { return Ok(()) },
+        }
+
         let mut delay = RETRY_DELAY;
         while let Err(reason) = provide(&shared, &plan, &mut requests).await {
             let next = NextStart { readiness: Readiness::Cold(reason), standby_shim: None };
@@ -104,6 +113,22 @@ pub(super) fn spawn(
         }
         Ok::<(), Infallible>(())
     });
+}
+
+/// Returns false if the predecessor ends first.
+async fn wait_for_idle_cores(shared: &Shared, plan: &Plan) -> bool {
+    let reason = "its node has no idle cores for a standby, so it gets one after a failure, or \
+                  once that costs under 2 % of its time";
+    let next = NextStart { readiness: Readiness::NotYet(reason.into()), standby_shim: None };
+    shared.set_next_start(plan.predecessor, next);
+
+    while shared.is_live(plan.predecessor) {
+        if shared.standbys.idle_cores.take(plan.forecast.calls.len()) {
+            return true;
+        }
+        tokio::time::sleep(cores::MEASURING_TIME).await;
+    }
+    false
 }
 
 /// Prepares the standby, and hands it over or removes it. The error says why the restart is cold.
