@@ -25,7 +25,7 @@ pub struct InventoryWanted {
     /// The coordinator's own pipeline root, which may be a directory of each node.
     #[prost(string, tag = "4")]
     pub pipeline_root: ::prost::alloc::string::String,
-    /// Cleans the caches first. Since version 0.7.
+    /// Cleans the caches first.
     #[prost(message, optional, tag = "5")]
     pub clean: ::core::option::Option<CacheCleanup>,
 }
@@ -96,10 +96,10 @@ pub struct InventoryItem {
     /// For a claim or artifacts: the group of the namespace's directory.
     #[prost(uint32, tag = "3")]
     pub group: u32,
-    /// For logs: the part of the bytes that the copies of a run's outputs take. Since version 0.7.
+    /// For logs: the part of the bytes that the copies of a run's outputs take.
     #[prost(uint64, tag = "4")]
     pub output_bytes: u64,
-    /// For a claim: the part of the bytes in .muster-replaced/originals. Since version 0.7.
+    /// For a claim: the part of the bytes in .muster-replaced/originals.
     #[prost(uint64, optional, tag = "5")]
     pub replaced_bytes: ::core::option::Option<u64>,
 }
@@ -155,7 +155,7 @@ pub struct ListDataReply {
     pub nodes: ::prost::alloc::vec::Vec<NodeDisk>,
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<DataItem>,
-    /// Only for callers that may list nodes, after a refresh. Since version 0.7.
+    /// Only for callers that may list nodes, after a refresh.
     #[prost(message, optional, tag = "3")]
     pub coordinator: ::core::option::Option<CoordinatorDisk>,
 }
@@ -181,7 +181,7 @@ pub struct NodeDisk {
     pub capacity: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "4")]
     pub available: ::core::option::Option<u64>,
-    /// Only after a refresh. Since version 0.7.
+    /// Only after a refresh.
     #[prost(message, optional, tag = "5")]
     pub held_jobs: ::core::option::Option<HeldJobs>,
 }
@@ -436,16 +436,13 @@ pub struct ExecReceived {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExecOutput {
-    #[prost(oneof = "exec_output::Body", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "exec_output::Body", tags = "2, 3, 4, 5, 6")]
     pub body: ::core::option::Option<exec_output::Body>,
 }
 /// Nested message and enum types in `ExecOutput`.
 pub mod exec_output {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
-        /// An agent's first message: the id that the coordinator assigned to the connection.
-        #[prost(uint64, tag = "1")]
-        Stream(u64),
         #[prost(message, tag = "2")]
         Opened(super::ExecOpened),
         #[prost(bytes, tag = "3")]
@@ -539,13 +536,6 @@ pub struct SendFolderReply {
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub missing: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetPartsRequest {
-    #[prost(bytes = "vec", tag = "1")]
-    pub folder: ::prost::alloc::vec::Vec<u8>,
-    #[prost(bytes = "vec", repeated, tag = "2")]
-    pub digests: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-}
 /// Files of the folder in which a replica runs.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FilesWanted {
@@ -555,7 +545,7 @@ pub struct FilesWanted {
     /// The name of the file or directory in the archive.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Only the files that ranks have written, if the folder was uploaded.
+    /// Only outdated clients set this, and they are refused.
     #[prost(bool, tag = "3")]
     pub written: bool,
     /// Set by the coordinator: the working directory, if no folder was uploaded.
@@ -660,7 +650,7 @@ pub struct RecordCodeRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordCodeReply {
-    /// Whether `directory` is recorded. False before version 0.6.
+    /// Always true. A client of the previous release otherwise records the code again.
     #[prost(bool, tag = "1")]
     pub has_directory: bool,
 }
@@ -672,7 +662,7 @@ pub struct RunRecordReply {
     /// The FolderList of the code in the run's directory, if it can be read.
     #[prost(bytes = "vec", tag = "2")]
     pub list: ::prost::alloc::vec::Vec<u8>,
-    /// That of the whole code, if the run started below its root. Since version 0.6.
+    /// That of the whole code, if the run started below its root.
     #[prost(bytes = "vec", tag = "3")]
     pub root_list: ::prost::alloc::vec::Vec<u8>,
 }
@@ -683,8 +673,7 @@ pub struct CompareRunsRequest {
     /// Whether the files of each run are compared with those of the first.
     #[prost(bool, tag = "2")]
     pub with_code: bool,
-    /// The digest of an uploaded folder, which is compared with the code of the only run. A coordinator before 0.6
-    /// ignores it.
+    /// The digest of an uploaded folder, which is compared with the code of the only run.
     #[prost(string, tag = "3")]
     pub folder: ::prost::alloc::string::String,
 }
@@ -926,7 +915,7 @@ pub mod folders_client {
                 .insert(GrpcMethod::new("muster.v1.Folders", "CompareRuns"));
             self.inner.unary(req, path, codec).await
         }
-        /// The runs of a namespace, the newest first. Unimplemented before version 0.6.
+        /// The runs of a namespace, the newest first.
         pub async fn list_runs(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRunsRequest>,
@@ -951,7 +940,7 @@ pub mod folders_client {
                 .insert(GrpcMethod::new("muster.v1.Folders", "ListRuns"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// The record of a job, for display. Unimplemented before version 0.6.
+        /// The record of a job, for display.
         pub async fn describe_run(
             &mut self,
             request: impl tonic::IntoRequest<super::RunName>,
@@ -976,7 +965,7 @@ pub mod folders_client {
                 .insert(GrpcMethod::new("muster.v1.Folders", "DescribeRun"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes the mark or the note of a run. Unimplemented before version 0.7.
+        /// Changes the mark or the note of a run.
         pub async fn mark_run(
             &mut self,
             request: impl tonic::IntoRequest<super::MarkRunRequest>,
@@ -997,7 +986,7 @@ pub mod folders_client {
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Folders", "MarkRun"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes what nothing needs from the caches of the leader and the nodes. Unimplemented before version 0.7.
+        /// Deletes what nothing needs from the caches of the leader and the nodes.
         pub async fn clean_caches(
             &mut self,
             request: impl tonic::IntoRequest<super::CleanCachesRequest>,
@@ -1072,12 +1061,12 @@ pub mod folders_server {
             >
             + std::marker::Send
             + 'static;
-        /// The runs of a namespace, the newest first. Unimplemented before version 0.6.
+        /// The runs of a namespace, the newest first.
         async fn list_runs(
             &self,
             request: tonic::Request<super::ListRunsRequest>,
         ) -> std::result::Result<tonic::Response<Self::ListRunsStream>, tonic::Status>;
-        /// The record of a job, for display. Unimplemented before version 0.6.
+        /// The record of a job, for display.
         async fn describe_run(
             &self,
             request: tonic::Request<super::RunName>,
@@ -1085,12 +1074,12 @@ pub mod folders_server {
             tonic::Response<super::DescribeRunReply>,
             tonic::Status,
         >;
-        /// Changes the mark or the note of a run. Unimplemented before version 0.7.
+        /// Changes the mark or the note of a run.
         async fn mark_run(
             &self,
             request: tonic::Request<super::MarkRunRequest>,
         ) -> std::result::Result<tonic::Response<super::MarkRunReply>, tonic::Status>;
-        /// Deletes what nothing needs from the caches of the leader and the nodes. Unimplemented before version 0.7.
+        /// Deletes what nothing needs from the caches of the leader and the nodes.
         async fn clean_caches(
             &self,
             request: tonic::Request<super::CleanCachesRequest>,
@@ -1614,304 +1603,6 @@ pub mod folders_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Generated client implementations.
-pub mod folder_parts_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// The predecessor of Blobs for folders. It is served for peers of version 0.2.
-    #[derive(Debug, Clone)]
-    pub struct FolderPartsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> FolderPartsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> FolderPartsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            FolderPartsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Streams the parts in the order of the request. Ends early at the first unavailable part.
-        pub async fn get_parts(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetPartsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::FolderPart>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/muster.v1.FolderParts/GetParts",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("muster.v1.FolderParts", "GetParts"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod folder_parts_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with FolderPartsServer.
-    #[async_trait]
-    pub trait FolderParts: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the GetParts method.
-        type GetPartsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::FolderPart, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Streams the parts in the order of the request. Ends early at the first unavailable part.
-        async fn get_parts(
-            &self,
-            request: tonic::Request<super::GetPartsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::GetPartsStream>, tonic::Status>;
-    }
-    /// The predecessor of Blobs for folders. It is served for peers of version 0.2.
-    #[derive(Debug)]
-    pub struct FolderPartsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> FolderPartsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for FolderPartsServer<T>
-    where
-        T: FolderParts,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/muster.v1.FolderParts/GetParts" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetPartsSvc<T: FolderParts>(pub Arc<T>);
-                    impl<
-                        T: FolderParts,
-                    > tonic::server::ServerStreamingService<super::GetPartsRequest>
-                    for GetPartsSvc<T> {
-                        type Response = super::FolderPart;
-                        type ResponseStream = T::GetPartsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetPartsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as FolderParts>::get_parts(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetPartsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for FolderPartsServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "muster.v1.FolderParts";
-    impl<T> tonic::server::NamedService for FolderPartsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindOutputsRequest {
     /// That of the job, or persistentvolumeclaims to read the copies of a claim in the same way.
@@ -2007,10 +1698,10 @@ pub mod outputs_question {
         Digest = 1,
         /// The answer is the files as records of a tree.
         Read = 2,
-        /// Removes the path from a job that has ended. The answer is an OutputsHeader. Since version 0.6.
+        /// Removes the path from a job that has ended. The answer is an OutputsHeader.
         Remove = 3,
         /// The answer is a JSON list of muster_outputs::in_place::Entry: what the run has written outside
-        /// a private workspace. Since version 0.7.
+        /// a private workspace.
         Written = 4,
     }
     impl Operation {
@@ -2168,7 +1859,7 @@ pub struct OutputsEntry {
     /// The modification time in nanoseconds of a file that the job is known to have written, or 0.
     #[prost(int64, tag = "10")]
     pub modified: i64,
-    /// The nodes whose copies lacked it when a move joined them. Agents before 0.6 record none.
+    /// The nodes whose copies lacked it when a move joined them.
     #[prost(string, repeated, tag = "11")]
     pub absent_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Without any, the path has been deleted.
@@ -2266,7 +1957,7 @@ pub struct ApplyRequest {
     #[prost(bool, tag = "10")]
     pub replace: bool,
     /// With `create_only`: the uid of a job that has stopped. If a new job needs its name, the same command keeps it
-    /// as NAME@NUMBER. If it cannot be kept, and before version 0.6, the new job is refused as without this field.
+    /// as NAME@NUMBER. If it cannot be kept, the new job is refused as without this field.
     #[prost(string, tag = "11")]
     pub replaces_run: ::prost::alloc::string::String,
 }
@@ -2305,7 +1996,7 @@ pub struct FieldProblem {
     pub problem: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
-    /// The message without the path; empty before version 0.3.
+    /// The message without the path.
     #[prost(string, tag = "4")]
     pub description: ::prost::alloc::string::String,
 }
@@ -2488,11 +2179,11 @@ pub struct ListRequest {
     /// Leave out the objects that have an owner, such as the steps of a run.
     #[prost(bool, tag = "9")]
     pub skip_owned: bool,
-    /// Only objects, other than jobs, whose uid or `spec.displayName` is this. A coordinator before 0.4 ignores it.
+    /// Only objects, other than jobs, whose uid or `spec.displayName` is this.
     #[prost(string, tag = "10")]
     pub alias: ::prost::alloc::string::String,
     /// List jobs as runs: also those that later ones have replaced, and with their `last_values`. `job` then
-    /// selects all runs of a name. A coordinator before 0.5 ignores it.
+    /// selects all runs of a name.
     #[prost(bool, tag = "11")]
     pub as_runs: bool,
 }
@@ -2502,7 +2193,7 @@ pub struct ListReply {
     pub items: ::prost::alloc::vec::Vec<Object>,
     #[prost(uint64, tag = "2")]
     pub resource_version: u64,
-    /// How many jobs `max_ended` has left out. Unset before version 0.3, which ignores the fields from `max_ended` on.
+    /// How many jobs `max_ended` has left out.
     #[prost(uint64, optional, tag = "3")]
     pub omitted: ::core::option::Option<u64>,
 }
@@ -2621,7 +2312,7 @@ pub struct JobSummary {
     /// The exit code of the rank that made the job fail, as a shell reports it; otherwise 0.
     #[prost(uint32, tag = "13")]
     pub exit_code: u32,
-    /// The user who submitted the job. Empty for jobs that were submitted before version 0.3.
+    /// The user who submitted the job. Empty if that was not recorded.
     #[prost(string, tag = "14")]
     pub user: ::prost::alloc::string::String,
     /// The ClusterQueue in which the job waits or runs, if any.
@@ -2658,7 +2349,7 @@ pub struct JobSummary {
     /// Only in a list with `as_runs`.
     #[prost(message, repeated, tag = "25")]
     pub last_values: ::prost::alloc::vec::Vec<LastValue>,
-    /// The latest findings, the oldest first, each a muster_model::finding::JobFinding as JSON. Since version 0.6.
+    /// The latest findings, the oldest first, each a muster_model::finding::JobFinding as JSON.
     #[prost(bytes = "vec", repeated, tag = "26")]
     pub findings: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
@@ -2707,7 +2398,7 @@ pub struct DeleteRequest {
     #[prost(string, tag = "7")]
     pub uid: ::prost::alloc::string::String,
     /// Only frees the name of a job that has stopped, and keeps the job as NAME@NUMBER. Set it only if the
-    /// job's summary has a `run_number`, because a coordinator before 0.5 ignores it.
+    /// job's summary has a `run_number`.
     #[prost(bool, tag = "8")]
     pub keep_run: bool,
 }
@@ -3140,7 +2831,7 @@ pub struct CapacityReply {
     /// The classes that the caller may use in the namespace, the highest first.
     #[prost(message, repeated, tag = "3")]
     pub priority_classes: ::prost::alloc::vec::Vec<UsablePriorityClass>,
-    /// Every member of the coordinator understands the annotation muster.dev/gpu-model.
+    /// Always true. A client of the previous release uses the annotation muster.dev/gpu-model only then.
     #[prost(bool, tag = "4")]
     pub matches_gpu_models: bool,
     /// The nodes that are ready and not cordoned, those with the most GPUs first. If the namespace
@@ -3357,7 +3048,7 @@ pub struct CurvePoints {
     /// Milliseconds since the Unix epoch. Empty for the points of a summary.
     #[prost(uint64, repeated, tag = "5")]
     pub times_ms: ::prost::alloc::vec::Vec<u64>,
-    /// Only if a node was asked to thin the points. Agents before 0.5 send none.
+    /// Only if a node was asked to thin the points.
     #[prost(message, repeated, tag = "6")]
     pub means: ::prost::alloc::vec::Vec<IntervalMean>,
 }
@@ -3597,7 +3288,7 @@ pub struct ReplicaUsage {
     pub replica: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub usage: ::core::option::Option<Usage>,
-    /// Absent if the node or the coordinator is older than version 0.4.
+    /// Absent if the node has not answered.
     #[prost(message, optional, tag = "4")]
     pub next_restart: ::core::option::Option<NextRestart>,
 }
@@ -4584,7 +4275,7 @@ pub mod muster_client {
                 .insert(GrpcMethod::new("muster.v1.Muster", "LocateArtifacts"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists what a RetentionPolicy would delete now. For admins of the cluster. Since version 0.6.
+        /// Lists what a RetentionPolicy would delete now. For admins of the cluster.
         pub async fn preview_retention(
             &mut self,
             request: impl tonic::IntoRequest<super::PreviewRetentionRequest>,
@@ -4913,7 +4604,7 @@ pub mod muster_server {
             >
             + std::marker::Send
             + 'static;
-        /// Lists what a RetentionPolicy would delete now. For admins of the cluster. Since version 0.6.
+        /// Lists what a RetentionPolicy would delete now. For admins of the cluster.
         async fn preview_retention(
             &self,
             request: tonic::Request<super::PreviewRetentionRequest>,
@@ -7679,13 +7370,13 @@ pub struct Hello {
     /// HOST:PORT of the members that the agent would ask whether there is a leader.
     #[prost(string, repeated, tag = "13")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The agent understands Call. Otherwise it gets LogOpen, LogClose and ExecConnect.
+    /// Always true. A coordinator of the previous release sends Call only then.
     #[prost(bool, tag = "14")]
     pub serves_calls: bool,
     /// Where the agent watches replicas of other nodes. If absent, it neither watches nor is watched.
     #[prost(message, optional, tag = "15")]
     pub watch_address: ::core::option::Option<WatchAddress>,
-    /// The epoch of the latest Welcome. If absent, the agent does not understand keep_files either.
+    /// The epoch of the latest Welcome.
     #[prost(uint64, optional, tag = "16")]
     pub epoch: ::core::option::Option<u64>,
     /// The highest id of a namespace's account that has a home on the node.
@@ -7983,7 +7674,7 @@ pub struct Progress {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CoordinatorMessage {
-    #[prost(oneof = "coordinator_message::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "coordinator_message::Body", tags = "1, 2, 5, 6, 7, 9, 10")]
     pub body: ::core::option::Option<coordinator_message::Body>,
 }
 /// Nested message and enum types in `CoordinatorMessage`.
@@ -7995,18 +7686,12 @@ pub mod coordinator_message {
         Welcome(super::Welcome),
         #[prost(message, tag = "2")]
         Orders(super::Orders),
-        #[prost(message, tag = "3")]
-        LogOpen(super::LogOpen),
-        #[prost(message, tag = "4")]
-        LogClose(super::LogClose),
         #[prost(message, tag = "5")]
         ForgetJobs(super::ForgetJobs),
         #[prost(message, tag = "6")]
         Members(super::CoordinatorMembers),
         #[prost(message, tag = "7")]
         Heard(super::Heard),
-        #[prost(message, tag = "8")]
-        ExecConnect(super::ExecConnect),
         #[prost(message, tag = "9")]
         Question(super::Question),
         #[prost(message, tag = "10")]
@@ -8025,10 +7710,9 @@ pub struct Welcome {
     /// HOST:PORT of the members of the coordinator.
     #[prost(string, repeated, tag = "4")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The coordinator acknowledges heartbeats, which the agent's self-fencing relies on.
+    /// Both are always true. An agent of the previous release fences itself and sends StepOutputs only then.
     #[prost(bool, tag = "5")]
     pub answers: bool,
-    /// The coordinator understands StepOutputs. Otherwise it gets them as ProgramMetrics.
     #[prost(bool, tag = "6")]
     pub accepts_outputs: bool,
     /// Grows with every restore of the cluster; 0 before the first.
@@ -8327,39 +8011,6 @@ pub mod call_input {
         Exec(super::ExecInput),
     }
 }
-/// For versions 0.1 and 0.2, in place of LogCall and FilesCall.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LogOpen {
-    #[prost(uint64, tag = "1")]
-    pub stream: u64,
-    #[prost(string, tag = "2")]
-    pub job_uid: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub replica: ::prost::alloc::string::String,
-    #[prost(uint32, tag = "4")]
-    pub generation: u32,
-    #[prost(bool, tag = "5")]
-    pub follow: bool,
-    #[prost(uint64, optional, tag = "6")]
-    pub tail: ::core::option::Option<u64>,
-    /// The container whose lines are sent; empty for the main container.
-    #[prost(string, optional, tag = "7")]
-    pub container: ::core::option::Option<::prost::alloc::string::String>,
-    /// Requests files instead of a log. They are sent as a tar archive in the text of the lines.
-    #[prost(message, optional, tag = "8")]
-    pub files: ::core::option::Option<FilesWanted>,
-}
-/// For versions 0.1 and 0.2, in place of ExecCall and PortCall.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ExecConnect {
-    #[prost(uint64, tag = "1")]
-    pub stream: u64,
-    #[prost(message, optional, tag = "2")]
-    pub replica: ::core::option::Option<ReplicaRef>,
-    /// As in ExecOpen.
-    #[prost(uint32, tag = "3")]
-    pub port: u32,
-}
 /// A query for information that only the node has. The agent replies with Answer.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Question {
@@ -8623,12 +8274,6 @@ pub struct MeasuredReplica {
     #[prost(message, optional, tag = "3")]
     pub next_restart: ::core::option::Option<NextRestart>,
 }
-/// For versions 0.1 and 0.2: cancels a LogOpen.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LogClose {
-    #[prost(uint64, tag = "1")]
-    pub stream: u64,
-}
 /// Jobs that have been deleted, whose logs can be deleted too.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForgetJobs {
@@ -8638,21 +8283,6 @@ pub struct ForgetJobs {
     #[prost(bool, tag = "2")]
     pub keep_files: bool,
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct LogUpload {
-    #[prost(uint64, tag = "1")]
-    pub stream: u64,
-    #[prost(message, repeated, tag = "2")]
-    pub lines: ::prost::alloc::vec::Vec<LogLine>,
-    /// The log has ended; nothing follows.
-    #[prost(bool, tag = "3")]
-    pub ended: bool,
-    /// The log could not be read.
-    #[prost(string, tag = "4")]
-    pub error: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SendLogReply {}
 /// The complete torchft state of a replica's shim. Sent when it changes, and as a heartbeat.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LighthouseReport {
@@ -8697,23 +8327,6 @@ pub struct AskRequest {}
 pub struct AskReply {
     #[prost(bool, tag = "1")]
     pub leader: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetPartRequest {
-    /// The gang's attempt and generation, and the image.
-    #[prost(string, tag = "1")]
-    pub pull: ::prost::alloc::string::String,
-    /// As in the registry's API, such as manifests/latest.
-    #[prost(string, tag = "2")]
-    pub path: ::prost::alloc::string::String,
-    /// The offset of the first byte.
-    #[prost(uint64, tag = "3")]
-    pub from: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ImagePart {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub data: ::prost::bytes::Bytes,
 }
 /// Generated client implementations.
 pub mod agents_client {
@@ -8840,47 +8453,6 @@ pub mod agents_client {
             let mut req = request.into_streaming_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("muster.v1.Agents", "ServeCall"));
-            self.inner.streaming(req, path, codec).await
-        }
-        /// For versions 0.1 and 0.2: the response to LogOpen.
-        pub async fn send_log(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::LogUpload>,
-        ) -> std::result::Result<tonic::Response<super::SendLogReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Agents/SendLog");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Agents", "SendLog"));
-            self.inner.client_streaming(req, path, codec).await
-        }
-        /// For versions 0.1 and 0.2: the response to ExecConnect.
-        pub async fn exec(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::ExecOutput>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ExecInput>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Agents/Exec");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Agents", "Exec"));
             self.inner.streaming(req, path, codec).await
         }
         /// Runs a program, on behalf of one of this agent's ranks, in another replica of the same gang.
@@ -9067,22 +8639,6 @@ pub mod agents_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::CallOutput>>,
         ) -> std::result::Result<tonic::Response<Self::ServeCallStream>, tonic::Status>;
-        /// For versions 0.1 and 0.2: the response to LogOpen.
-        async fn send_log(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::LogUpload>>,
-        ) -> std::result::Result<tonic::Response<super::SendLogReply>, tonic::Status>;
-        /// Server streaming response type for the Exec method.
-        type ExecStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ExecInput, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// For versions 0.1 and 0.2: the response to ExecConnect.
-        async fn exec(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::ExecOutput>>,
-        ) -> std::result::Result<tonic::Response<Self::ExecStream>, tonic::Status>;
         /// Server streaming response type for the ExecInPeer method.
         type ExecInPeerStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ExecOutput, tonic::Status>,
@@ -9298,95 +8854,6 @@ pub mod agents_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ServeCallSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/muster.v1.Agents/SendLog" => {
-                    #[allow(non_camel_case_types)]
-                    struct SendLogSvc<T: Agents>(pub Arc<T>);
-                    impl<
-                        T: Agents,
-                    > tonic::server::ClientStreamingService<super::LogUpload>
-                    for SendLogSvc<T> {
-                        type Response = super::SendLogReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::LogUpload>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Agents>::send_log(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SendLogSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/muster.v1.Agents/Exec" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExecSvc<T: Agents>(pub Arc<T>);
-                    impl<T: Agents> tonic::server::StreamingService<super::ExecOutput>
-                    for ExecSvc<T> {
-                        type Response = super::ExecInput;
-                        type ResponseStream = T::ExecStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ExecOutput>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Agents>::exec(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExecSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -9995,303 +9462,6 @@ pub mod witness_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Generated client implementations.
-pub mod image_parts_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Served by agents to other agents of a gang: the parts of an image that is being pulled or was
-    /// just pulled.
-    #[derive(Debug, Clone)]
-    pub struct ImagePartsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> ImagePartsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ImagePartsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ImagePartsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// The stream ends early if the agent has no more data.
-        pub async fn get(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetPartRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ImagePart>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.ImageParts/Get");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.ImageParts", "Get"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod image_parts_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ImagePartsServer.
-    #[async_trait]
-    pub trait ImageParts: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Get method.
-        type GetStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ImagePart, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// The stream ends early if the agent has no more data.
-        async fn get(
-            &self,
-            request: tonic::Request<super::GetPartRequest>,
-        ) -> std::result::Result<tonic::Response<Self::GetStream>, tonic::Status>;
-    }
-    /// Served by agents to other agents of a gang: the parts of an image that is being pulled or was
-    /// just pulled.
-    #[derive(Debug)]
-    pub struct ImagePartsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> ImagePartsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ImagePartsServer<T>
-    where
-        T: ImageParts,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/muster.v1.ImageParts/Get" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetSvc<T: ImageParts>(pub Arc<T>);
-                    impl<
-                        T: ImageParts,
-                    > tonic::server::ServerStreamingService<super::GetPartRequest>
-                    for GetSvc<T> {
-                        type Response = super::ImagePart;
-                        type ResponseStream = T::GetStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetPartRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ImageParts>::get(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for ImagePartsServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "muster.v1.ImageParts";
-    impl<T> tonic::server::NamedService for ImagePartsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10301,7 +9471,7 @@ pub struct BackupPiece {
     /// Set in the last piece: the length of the whole file.
     #[prost(uint64, optional, tag = "2")]
     pub total: ::core::option::Option<u64>,
-    /// Set in the last piece since 0.4: how many Secrets the file holds in plain text.
+    /// Set in the last piece: how many Secrets the file holds in plain text.
     #[prost(uint64, optional, tag = "3")]
     pub secrets: ::core::option::Option<u64>,
     /// Set in the last piece: how many more it holds encrypted, because their key is missing.
@@ -11249,7 +10419,7 @@ pub struct PeerMessages {
     /// Whether the sender's disk is too full for writes. Set in every message.
     #[prost(bool, tag = "4")]
     pub disk_full: bool,
-    /// The sender's cluster time, once it has known a leader. Unset before version 0.4.
+    /// The sender's cluster time, once it has known a leader.
     #[prost(uint64, optional, tag = "6")]
     pub cluster_time_ms: ::core::option::Option<u64>,
     /// In the first message: the sender's epoch, as in Welcome. Absent while it has no state.
@@ -11261,8 +10431,7 @@ pub struct DeliverReply {
     /// The cluster has been restored without the sender, which must stop.
     #[prost(bool, tag = "1")]
     pub superseded: bool,
-    /// The id of the member that replies, and the address that it advertises. Unset before
-    /// version 0.4.
+    /// The id of the member that replies, and the address that it advertises.
     #[prost(uint64, tag = "2")]
     pub member: u64,
     #[prost(string, tag = "3")]
@@ -14620,7 +13789,6 @@ pub mod blobs_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Members serve it to agents and other members; agents serve it to other agents.
-    /// It replaces ImageParts and FolderParts, which remain for peers of version 0.2 and older.
     #[derive(Debug, Clone)]
     pub struct BlobsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -14743,7 +13911,6 @@ pub mod blobs_server {
         ) -> std::result::Result<tonic::Response<Self::GetBlobsStream>, tonic::Status>;
     }
     /// Members serve it to agents and other members; agents serve it to other agents.
-    /// It replaces ImageParts and FolderParts, which remain for peers of version 0.2 and older.
     #[derive(Debug)]
     pub struct BlobsServer<T> {
         inner: Arc<T>,
@@ -14969,7 +14136,7 @@ pub struct NotebookLink {
     /// The path and the query.
     #[prost(string, tag = "2")]
     pub target: ::prost::alloc::string::String,
-    /// Admits Jupyter's clients at such a port, in place of the link. Empty before version 0.4.
+    /// Admits Jupyter's clients at such a port, in place of the link.
     #[prost(string, tag = "3")]
     pub token: ::prost::alloc::string::String,
 }

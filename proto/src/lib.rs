@@ -2,10 +2,9 @@
 //!
 //! After a change to a `.proto` file, `cargo xtask proto` writes the code in `generated` again.
 //!
-//! Fields are only ever added; numbers are never reused. The state machine does not depend on this
+//! The numbers of fields are never reused. The state machine does not depend on this
 //! crate: the coordinator and the agent convert between wire types and the model.
 
-pub mod legacy;
 mod log_cursor;
 
 pub use log_cursor::LogCursor;

@@ -115,21 +115,6 @@ class Folders:
     def last_generation(self) -> int:
         return max((found.generation for found, _ in self._entries()), default=0)
 
-    def set_aside_newer(self, kept: list[CheckpointId], name: str) -> Path | None:
-        """Moves committed checkpoints that are newer than all kept ones into the folder `name`.
-
-        Returns the new path of the newest, if there is any.
-        """
-        newest = None
-        for found, entry in self.committed():
-            if all(found > checkpoint for checkpoint in kept):
-                # Another replica may have moved it.
-                with suppress(OSError):
-                    (self.root / name).mkdir(exist_ok=True)
-                    newest = entry.rename(self.root / name / entry.name)
-                    self.staging(found).unlink(missing_ok=True)
-        return newest
-
     def prune(self, kept: list[CheckpointId], before: CheckpointId, spare: list[Path]) -> None:
         """Deletes what is neither kept nor spared. Newer folders may still be in use."""
         for checkpoint in kept:

@@ -55,33 +55,17 @@ class Saver:
 
     def connect(self, connection: Connection, background: Connection, generation: int) -> None:
         self._connection, self._generation = connection, generation
-        try:
-            background.call({"background": self._ranks.rank})
-            self._background = background
-        except Error:
-            # The shim is older than this module, so every block waits for its commit.
-            background.close()
+        background.call({"background": self._ranks.rank})
+        self._background = background
 
     def resume_from(self, latest: CheckpointId | None, kept: list[CheckpointId]) -> None:
         """Updates the folder to match the coordinator's record at the start of a generation."""
         self._latest, self._kept = latest, kept
         current = CheckpointId(self._generation, 0)
         if self._ranks.local_rank == 0:
-            self._keep_checkpoints_newer_than_backup()
             for folder in self._folders.uncommitted_since(kept, before=current):
                 self._retain_uncommitted(folder)
         self._sync_folders(before=current)
-
-    def _keep_checkpoints_newer_than_backup(self) -> None:
-        """A gang with a coordinator or an agent of 0.4 does not search, and would delete them."""
-        epoch = os.environ.get("MUSTER_RESTORE_EPOCH")
-        if epoch and (newest := self._folders.set_aside_newer(self._kept, f"restore-{epoch}")):
-            self._ranks.warn(
-                "the coordinator was restored from a backup that lacks this job's later "
-                f"checkpoints; they were moved to {newest.parent}. To continue from the newest, "
-                f"start a job with `muster run --resume {newest}`",
-                in_every_process=True,
-            )
 
     def save(self, step: int) -> Iterator[NewCheckpoint]:
         self.wait()
@@ -104,7 +88,7 @@ class Saver:
             # A script may repeat a step in only one rank, which must not stall the training.
             is_slow = new._futures or checkpoint.revision or writer.size() >= _MIN_BACKGROUND_BYTES
             is_periodic = new._prefers_background and self._settings["every"]
-            is_deferred = self._background and (is_slow or is_periodic)
+            is_deferred = is_slow or is_periodic
             shards = None if is_deferred else self._seal(new, writer)
         except BaseException as error:
             new._is_open = False

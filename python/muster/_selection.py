@@ -80,11 +80,11 @@ class Selection:
 
         if reply["reply"] == "refused":
             raise Refused(reply["why"])
-        # Any other reply is from a job without checkpoints, or from a shim older than 0.4.
+        # Any other reply is from a job without checkpoints.
         if reply["reply"] == "selected":
             self.number, self.job, self.others = reply["number"], reply["job"], reply["others"]
             self._recorded, self.has_checkpoints = reply["folder"], reply["has_checkpoints"]
-            self.must_search = reply.get("must_search", False)
+            self.must_search = reply["must_search"]
             _watch_exit()
             atexit.register(self._report_end)
 

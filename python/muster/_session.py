@@ -71,8 +71,6 @@ class Session:
     def join(self, name: str | None, ranks: Ranks | None = None) -> Checkpoint | None:
         settings, path = self._settings, os.environ.get("MUSTER_SOCKET")
         if path is None:
-            if "MUSTER_JOB_UID" in os.environ:
-                self._warn("checkpoints are neither committed nor resumed: upgrade the agent")
             return None
         self.ranks = ranks = ranks or Ranks.from_environment()
         survive_early_signal()
@@ -114,8 +112,8 @@ class Session:
         self.saver = Saver(self._folders, ranks, {**settings, "upload": self._upload})
         if reply["reply"] == "unavailable":
             self._warn(
-                "checkpoints are neither committed nor resumed: a member of the coordinator is "
-                "older than 0.2, or the job's replicas do not all run at once"
+                "checkpoints are neither committed nor resumed: the job's replicas do not all run "
+                "at once"
             )
             self._connection = None
             return None

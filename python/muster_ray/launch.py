@@ -160,7 +160,8 @@ def temporary_folder() -> Iterator[Path]:
             # Another user's lock may be a FIFO, on which `open` would block.
             if other.lstat().st_uid != os.getuid():
                 continue
-            with open(other / "lock") as lock:
+            # NFS grants an exclusive lock only to a writer.
+            with open(other / "lock", "r+") as lock:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 shutil.rmtree(other)
 
@@ -411,10 +412,6 @@ def submit_job(entrypoint: str, submission: dict[str, Any]) -> tuple[Any, str]:
             if response.status_code >= HTTPStatus.INTERNAL_SERVER_ERROR:
                 raise JobApiError(response.text)
             super()._raise_error(response)
-
-    # Coordinators before 0.6 accept such a job, and it would restart forever.
-    if set(submission.get("submission_id", "")) & set("/?#"):
-        refuse("Ray uses the jobId in its URLs; choose one without '/', '?' and '#'")
 
     # The requests carry the token. The driver gets its variables from the Ray node, not from here.
     os.environ["no_proxy"] = "*"

@@ -116,23 +116,6 @@ def test_pinning_a_step_that_is_not_kept_names_the_kept_ones(saver):
         saver.pin_step(1, "best")
 
 
-def test_checkpoints_that_a_restored_coordinator_does_not_know_are_set_aside(
-    tmp_path, saver, shim, monkeypatch, capsys
-):
-    save(saver, 1)
-    save(saver, 2)
-    in_backup = CheckpointId(generation=1, step=1)
-
-    monkeypatch.setenv("MUSTER_RESTORE_EPOCH", "7")
-    saver.connect(shim, shim, generation=2)
-    saver.resume_from(in_backup, [in_backup])
-
-    newer = tmp_path / "restore-7/step-00000002-g1"
-    assert folders(tmp_path) == ["restore-7", "step-00000001-g1"]
-    assert (newer / "model").read_text() == "2"
-    assert f"--resume {newer}" in capsys.readouterr().err
-
-
 @pytest.mark.parametrize("is_scheduled", [False, True])
 def test_a_callback_syncs_a_requested_checkpoint_in_the_background(
     saver, monkeypatch, is_scheduled

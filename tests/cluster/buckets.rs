@@ -119,7 +119,7 @@ impl Drop for Cloud {
 }
 
 fn upload(node: &Instance) {
-    node.muster(&["checkpoint", "train"]).ok();
+    node.muster(&["checkpoints", "save", "train"]).ok();
     until_within(Duration::from_secs(120), "the checkpoint is uploaded", || {
         let listing = node.muster(&["checkpoints", "ls", "train", "-o", "json"]).ok().json();
         (listing["checkpoints"].as_array()?.last()?["durability"] == "uploaded").then_some(())
@@ -127,7 +127,7 @@ fn upload(node: &Instance) {
 }
 
 fn assert_upload_fails(node: &Instance, cause: &str) {
-    node.muster(&["checkpoint", "train"]).ok();
+    node.muster(&["checkpoints", "save", "train"]).ok();
     let text = until("the failure is explained", || {
         Some(node.muster(&["explain", "train"]).stdout).filter(|it| it.contains(cause))
     });

@@ -80,7 +80,7 @@ impl<'a> Training<'a> {
 
     /// Requests a checkpoint, waits until its directory has its final name, and returns its step.
     fn save(self) -> u64 {
-        let path = PathBuf::from(self.0.muster(&["checkpoint", JOB]).ok().stdout.trim());
+        let path = PathBuf::from(self.0.muster(&["checkpoints", "save", JOB]).ok().stdout.trim());
         until("it is renamed", || path.exists().then_some(()));
         self.committed_steps().pop().expect("it was committed")
     }
@@ -89,7 +89,7 @@ impl<'a> Training<'a> {
     /// finished.
     fn save_halfway(self) -> Child {
         self.set_marker("hold-save-1");
-        let mut command = self.0.command(&["checkpoint", JOB]);
+        let mut command = self.0.command(&["checkpoints", "save", JOB]);
         let pending =
             command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
         let folder = self.folder();

@@ -118,6 +118,7 @@ fn an_agent_that_is_gone_before_it_is_answered_leaves_no_node_that_counts_as_rea
         let hello = wire::Hello {
             node_name: name.clone(),
             address: "127.0.0.1".into(),
+            version: env!("CARGO_PKG_VERSION").into(),
             protocol: SESSION_PROTOCOL,
             capacity: HashMap::from([("cpu".into(), 1000)]).into_iter().collect(),
             ..wire::Hello::default()

@@ -1,7 +1,9 @@
 //! The client and its calls.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use muster_model::{ErrorCode, Release};
 use muster_proto::v1 as api;
 use muster_proto::v1::change_reply::Outcome;
 use muster_proto::v1::change_request::Change;
@@ -11,9 +13,9 @@ use muster_proto::v1::models_client::ModelsClient;
 use muster_proto::v1::muster_client::MusterClient;
 use muster_proto::v1::trust_client::TrustClient;
 use muster_trust::{Credentials, Seed};
-use tokio::sync::mpsc;
+use tokio::sync::{OnceCell, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use uuid::Uuid;
 
 use crate::changes::Changes;
@@ -33,6 +35,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Client {
     channel: LeaderChannel,
     changes: Changes,
+    /// Set once the coordinator is known to be new enough for this client.
+    release_check: Arc<OnceCell<()>>,
     retry: RetryPolicy,
     on_retry: Option<RetryCallback>,
 }
@@ -106,6 +110,7 @@ mod tokens;
 macro_rules! change {
     ($client:expr, $change:ident, $outcome:ident, $request:expr) => {{
         let request = $request;
+        $client.release_check.get_or_try_init(|| Box::pin($client.check_release())).await?;
         with_retries!($client, |address, service: muster| async {
             let change = Change::$change(request.clone());
             let outcome = $client.changes.submit(&address, service, change);
@@ -134,7 +139,18 @@ impl Client {
         let channel = LeaderChannel::new(addresses, credentials)?;
         let changes = Changes::default();
         let retry = RetryPolicy::default();
-        Ok(Self { channel, changes, retry, on_retry: None })
+        Ok(Self { channel, changes, release_check: Arc::default(), retry, on_retry: None })
+    }
+
+    /// Refuses a coordinator that is so old that it would ignore parts of a change.
+    async fn check_release(&self) -> Result<(), Error> {
+        let status = call!(self, muster, status, api::StatusRequest {})?;
+        Release::check_peer("the coordinator", &status.version).map_err(|error| Error::Refused {
+            code: Some(ErrorCode::MEMBERS_TOO_OLD),
+            kind: Code::FailedPrecondition,
+            message: error.to_string(),
+            leader: None,
+        })
     }
 
     fn muster(&self) -> (String, MusterClient<Connection>) {
@@ -230,7 +246,7 @@ impl Client {
     /// # Errors
     /// If the call fails.
     pub async fn list(&self, request: api::ListRequest) -> Result<api::ListReply, Error> {
-        let listed = with_retries!(self, |address, service: muster| async {
+        with_retries!(self, |address, service: muster| async {
             let mut service = service;
             let mut chunks = service.list_all(request.clone()).await?.into_inner();
             let mut reply = api::ListReply::default();
@@ -240,18 +256,13 @@ impl Client {
                 reply.omitted = chunk.omitted;
             }
             Ok(reply)
-        });
-        match listed {
-            // Coordinators of version 0.1 lack the streaming call.
-            Err(error) if error.is_unimplemented() => call!(self, muster, list, request),
-            listed => listed,
-        }
+        })
     }
 
     /// Starts streaming a list, for callers that need not hold all of it.
     ///
     /// # Errors
-    /// If the call fails, as it does with a coordinator of version 0.1.
+    /// If the call fails.
     pub async fn list_chunks(&self, request: api::ListRequest) -> Result<ListStream, Error> {
         with_retries!(self, |address, service: muster| async {
             let mut service = service;

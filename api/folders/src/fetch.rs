@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use muster_blobs::{BlobRequest, Collection, Digest, Selection, Source, to_folder_part};
+use muster_blobs::{BlobRequest, Collection, Digest, Selection, Source};
 use muster_proto::v1 as wire;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -144,7 +144,10 @@ async fn transfer(
     let collection = Collection::Folder(folder);
     let selection = Selection::Digests(parts);
     let chunks = source.get(BlobRequest { collection, selection, offset: 0 }).await?;
-    let messages = futures_util::TryStreamExt::map_ok(chunks, to_folder_part);
+    let messages = futures_util::TryStreamExt::map_ok(chunks, |chunk| {
+        let wire::BlobChunk { digest, size, data } = chunk;
+        wire::FolderPart { digest, size, data, folder: None }
+    });
     let arrivals = arrivals.clone();
     Ok(receive(store, messages, move |_| arrivals.notify_part()).await??)
 }

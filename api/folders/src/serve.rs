@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::{TryStreamExt as _, stream};
-use muster_blobs::{BlobRequest, Chunks, Collection, Digest, Selection, Source, from_folder_part};
+use muster_blobs::{BlobChunk, BlobRequest, Chunks, Collection, Digest, Selection, Source};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
@@ -119,6 +119,10 @@ impl Source for FolderSource {
         let transfer = Transfer { source, folder, wanted, started_at, current: None };
         let batches = stream::try_unfold(transfer, Transfer::next);
         let messages = batches.map_ok(|batch| stream::iter(batch.messages.into_iter().map(Ok)));
-        Ok(Box::pin(messages.try_flatten().map_ok(from_folder_part)))
+        Ok(Box::pin(messages.try_flatten().map_ok(|part| BlobChunk {
+            digest: part.digest,
+            size: part.size,
+            data: part.data,
+        })))
     }
 }

@@ -21,20 +21,18 @@ pub enum Round {
         token: Uid,
         /// The job whose GPUs take part. Without a job, the free GPUs do.
         job: Option<JobId>,
-        /// Whether the leader is of version 0.3 or later: it reads every kind of [`Reply`], and the
-        /// job's replicas are ready. Without it, an agent does not use the job's variables.
-        #[serde(default)]
-        extended: bool,
+        /// Whether the process gets the variables of the job, whose replicas are ready.
+        #[serde(rename = "extended")]
+        with_job_variables: bool,
     },
     /// Run the all-reduce, and respond with the bus bandwidth in bytes per second, or 0 for a
     /// single rank.
     Run(Plan),
-    /// End the node's process, and respond with `()` once its GPUs are free. Agents of 0.2 do not
-    /// respond.
+    /// End the node's process, and respond with `()` once its GPUs are free.
     Cancel { token: Uid },
 }
 
-/// The response to a [`Round`]. Version 0.2 knows only `Ok` and `Err`.
+/// The response to a [`Round`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply<T> {
     Ok(T),
@@ -59,8 +57,7 @@ pub struct Listening {
     /// created it lives.
     pub nccl_id: Vec<u8>,
     /// The result of `ncclGetVersion`, if the node has usable GPUs. All ranks of a communicator
-    /// need the same version. Agents of 0.2 do not send it.
-    #[serde(default)]
+    /// need the same version.
     pub nccl_version: Option<u32>,
     /// Why some of the node's GPUs do not take part, or which network NCCL uses.
     pub note: Option<String>,
@@ -91,8 +88,7 @@ pub struct NcclPlan {
     pub first_rank: u32,
     /// How many GPUs there are in all.
     pub ranks: u32,
-    /// Whether the ranks repeat their measurement, which those of 0.2 cannot do.
-    #[serde(default)]
+    /// Always true. Ranks of the previous release repeat their measurement only then.
     pub repeat: bool,
 }
 

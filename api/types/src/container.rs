@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::annotations::{GPU_SHARING, PodOptions, SERVICES, STEP_NODE};
+use crate::annotations::{GPU_SHARING, PodOptions, STEP_NODE};
 use crate::content::SourceRef;
 use crate::model_source::ModelSource;
 use crate::node_rules::{NodeRules, NodeTerm};
@@ -315,13 +315,8 @@ impl PodSpec {
     pub fn node_rules(&self) -> NodeRules {
         let mut selector = self.node_selector.clone();
         if self.gpu_share.is_some() {
-            // Agents before 0.3 lack the label, and would start the pod without a GPU.
+            // The pod requests no whole GPU, so only this keeps it off the nodes without any.
             selector.insert(GPU_SHARING.to_owned(), "true".to_owned());
-        }
-        if self.is_service() {
-            // Agents before 0.3 have no tunnels, and would leave the pod's ports open to the
-            // network.
-            selector.insert(SERVICES.to_owned(), "true".to_owned());
         }
         NodeRules {
             selector,

@@ -299,7 +299,7 @@ pub enum DataRefusal {
     InUse { job: String },
     #[error("it is being moved; wait until that has finished")]
     Moving,
-    #[error("its node is unreachable, no longer has it, or has an agent older than version 0.4")]
+    #[error("its node is unreachable, or no longer has it")]
     Unavailable,
     #[error("it is on shared storage, so it belongs to no node")]
     Shared,
@@ -310,8 +310,8 @@ pub enum DataRefusal {
     #[error("only claims and homes can be deleted here; other files go with their job or run")]
     NotDeletable,
     #[error(
-        "no other node can take it: one must be reachable, schedulable, of version 0.4 or newer, \
-         and isolate users if this one does"
+        "no other node can take it: one must be reachable and schedulable, and isolate users if \
+         this one does"
     )]
     NoTarget,
     #[error(

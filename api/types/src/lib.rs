@@ -63,6 +63,7 @@ mod quantity;
 pub mod queues;
 mod rank_set;
 mod reason;
+mod release;
 mod resources;
 mod restart;
 pub mod routes;
@@ -170,6 +171,7 @@ pub use progress::Progress;
 pub use quantity::{Quantity, QuantityError};
 pub use rank_set::RankSet;
 pub use reason::Reason;
+pub use release::{OutdatedPeer, Release};
 pub use resources::{
     GpuVendor, ResourceName, Resources, WHOLE_GPU, parse_gpu_share, show_gpu_millis,
 };

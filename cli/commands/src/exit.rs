@@ -97,7 +97,8 @@ impl From<ClientError> for Failure {
         // A member gives no reason for a call that its version does not know.
         if error.is_unimplemented() && error.to_string().is_empty() {
             let message = "the coordinator is too old for this command; `muster members` shows the \
-                versions of its members. Upgrade them and try again";
+                versions of its members. Upgrade them one release at a time, or stop them all and \
+                start them with this version";
             return Self::refused(ErrorCode::MEMBERS_TOO_OLD, message);
         }
 

@@ -124,7 +124,6 @@ async fn relay(
                         || How::Gone("it ended in a way that this version does not know".into());
                     return Ok(Some(end.how.unwrap_or_else(unknown)));
                 }
-                Some(Output::Stream(_)) => None,
                 None => return Ok(None),
             },
             Some(bytes) = input.stdin.recv(), if session.accepts_input() => {

@@ -298,14 +298,9 @@ impl Lookup<'_> {
             Err(error) => return Err(error.into()),
         };
 
-        // A coordinator before 0.4 lists all runs.
         let mut runs = Vec::new();
         for object in listed {
-            let run: BriefRun = decode(&object.json)?;
-            if run.metadata.uid == self.name || run.spec.display_name.as_deref() == Some(self.name)
-            {
-                runs.push(run.into_candidate());
-            }
+            runs.push(decode::<BriefRun>(&object.json)?.into_candidate());
         }
         Ok(runs)
     }

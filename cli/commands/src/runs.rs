@@ -8,8 +8,8 @@ use muster_client::{Client, api};
 use muster_launch::shell::shell_line;
 use muster_model::run_summary::RunSummary;
 use muster_model::{ErrorCode, RunNumber};
+use muster_runs::listing;
 pub(crate) use muster_runs::listing::{Run, is_earlier_run};
-use muster_runs::{before_0_6, listing};
 
 use self::history::RunHistory;
 use crate::args::Global;
@@ -78,29 +78,9 @@ async fn fetch(
         max_ended: filter.max_ended,
         with_settings,
     };
-    let (kept, omitted) = match client.list_runs(request).await {
-        Err(error) if error.is_unimplemented() => list_from_jobs(client, global, filter).await?,
-        parts => join(&parts?)?,
-    };
+    let (kept, omitted) = join(&client.list_runs(request).await?)?;
     let runs = listing::merge(namespace, kept, omitted > 0, stored);
     Ok(Listing { runs, is_partial: omitted > 0 })
-}
-
-/// Returns the runs of a coordinator before 0.6, and how many `max_ended` has left out.
-async fn list_from_jobs(
-    client: &Client,
-    global: &Global,
-    filter: Filter<'_>,
-) -> Result<(Vec<RunSummary>, u64), Failure> {
-    // Without a limit, the caller may also want the runs of `NAME-2`.
-    let job = filter.max_ended.and(filter.name).unwrap_or_default().to_owned();
-    let request = api::ListRequest { job, max_ended: filter.max_ended, ..request(global) };
-    let reply = client.list(request).await?;
-    let mut runs = Vec::new();
-    for job in reply.items.iter().rev() {
-        runs.extend(before_0_6::read(job, &decode(&job.json)?));
-    }
-    Ok((runs, reply.omitted.unwrap_or(0)))
 }
 
 /// Returns the runs in the parts of a list, and how many it has left out.
@@ -118,10 +98,9 @@ async fn of_job(client: &Client, job: &api::Object) -> Result<Option<RunSummary>
     if let Some(number) = job.summary.as_ref().and_then(|summary| summary.run_number) {
         name = format!("{}@{number}", RunNumber::split(&name).0);
     }
-    match client.list_runs(api::ListRunsRequest { namespace, name, ..Default::default() }).await {
-        Err(error) if error.is_unimplemented() => Ok(before_0_6::read(job, &decode(&job.json)?)),
-        parts => Ok(join(&parts?)?.0.into_iter().find(|run| run.uid == uid)),
-    }
+    let request = api::ListRunsRequest { namespace, name, ..Default::default() };
+    let (runs, _) = join(&client.list_runs(request).await?)?;
+    Ok(runs.into_iter().find(|run| run.uid == uid))
 }
 
 /// Finds the run that `muster logs` shows without a name, and tells the user which one it is.

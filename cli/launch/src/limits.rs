@@ -106,8 +106,7 @@ impl Limits {
     }
 }
 
-/// Parses `SIGNAL[@TIME]`. The annotation gets the time in seconds, which is the only form that
-/// members and agents of version 0.3 read.
+/// Parses `SIGNAL[@TIME]`.
 fn signal(text: &str) -> Result<EarlySignal, String> {
     let name = text.split('@').next().unwrap_or(text);
     let mut signal = name.parse::<EarlySignal>().map_err(|error| error.to_string())?;

@@ -31,8 +31,6 @@ pub struct KnownNames {
     pub unnamed_nodes: Vec<LabelledNode>,
     /// The GPU models of the cluster, if the flags name any. `None` if they are not known.
     pub gpu_models: Option<BTreeMap<String, GpuVendor>>,
-    /// Whether the coordinator matches the short names of GPU models itself.
-    pub matches_gpu_models: bool,
     pub is_workload_class: bool,
     pub missing_jobs: Vec<Dependency>,
     /// The dependencies without a kind whose names belong to an experiment or a run, with its kind.

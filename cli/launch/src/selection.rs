@@ -19,7 +19,7 @@ pub struct Selection {
     labels: BTreeMap<String, String>,
     /// The product names of today's nodes that `--gpu-model` accepts; any if empty.
     gpu_models: BTreeSet<String>,
-    /// The value of the annotation, if the coordinator matches the models itself.
+    /// The value of the annotation, if the coordinator has named its models.
     model_annotation: Option<String>,
     /// Whose GPUs the training requests: AMD's if the selected nodes have no others.
     pub(crate) gpu_vendor: GpuVendor,
@@ -83,7 +83,7 @@ impl Selection {
             }
         }
 
-        if cluster.matches_gpu_models && !annotated.is_empty() {
+        if cluster.gpu_models.is_some() && !annotated.is_empty() {
             selection.model_annotation = Some(annotated.join(","));
         }
 
@@ -166,7 +166,7 @@ impl Selection {
         if let Some(models) = &self.model_annotation {
             template.set_annotation(GPU_MODEL, json!(models));
         } else if !self.gpu_models.is_empty() {
-            // Coordinators before 0.4 know only exact labels.
+            // Without a coordinator to ask, as in a dry run, the flags are taken as exact labels.
             let label = self.gpu_vendor.model_label();
             let rule = json!({"key": label, "operator": "In", "values": self.gpu_models});
             let affinity = &mut template["spec"]["affinity"]["nodeAffinity"];
@@ -248,20 +248,13 @@ mod tests {
     }
 
     #[test]
-    fn only_an_older_coordinator_gets_the_product_names() {
-        let template = |matches_gpu_models| {
-            let gpu_models = Some([("NVIDIA-H100-80GB".to_owned(), GpuVendor::Nvidia)].into());
-            let cluster = KnownNames { gpu_models, matches_gpu_models, ..KnownNames::default() };
-            let flags = Program { gpu_model: vec!["h100".to_owned()], ..Program::default() };
-            let mut template = json!({});
-            Selection::read(&flags, &[], &cluster, &mut Vec::new()).add_to(&mut template);
-            template
-        };
-
-        assert_eq!(template(true), json!({"metadata": {"annotations": {GPU_MODEL: "h100"}}}));
-        let older = template(false);
-        assert!(older["metadata"].is_null());
-        assert!(older["spec"]["affinity"].to_string().contains("NVIDIA-H100-80GB"), "{older}");
+    fn the_coordinator_gets_the_short_name_of_a_model() {
+        let gpu_models = Some([("NVIDIA-H100-80GB".to_owned(), GpuVendor::Nvidia)].into());
+        let cluster = KnownNames { gpu_models, ..KnownNames::default() };
+        let flags = Program { gpu_model: vec!["h100".to_owned()], ..Program::default() };
+        let mut template = json!({});
+        Selection::read(&flags, &[], &cluster, &mut Vec::new()).add_to(&mut template);
+        assert_eq!(template, json!({"metadata": {"annotations": {GPU_MODEL: "h100"}}}));
     }
 
     #[test]
@@ -269,8 +262,7 @@ mod tests {
         let read = |products: &[&str]| {
             let products = products.iter().map(|name| ((*name).to_owned(), GpuVendor::Nvidia));
             let gpu_models = Some(products.collect());
-            let cluster =
-                KnownNames { gpu_models, matches_gpu_models: true, ..KnownNames::default() };
+            let cluster = KnownNames { gpu_models, ..KnownNames::default() };
             let flags = Program { gpu_model: vec!["H200".to_owned()], ..Program::default() };
             Selection::read(&flags, &[], &cluster, &mut Vec::new())
         };

@@ -34,8 +34,8 @@ pub struct Description {
     pub parsed_settings: ParsedSettings,
     /// What a run in place has read and written.
     pub observation: Option<Observation>,
-    /// What it has written outside a private workspace, and where that is. `None` before 0.7.
-    #[serde(default)]
+    /// What it has written outside a private workspace, and where that is. `None` if the caller may
+    /// not read its code.
     pub wrote: Option<Vec<Entry>>,
     /// The address that is mounted at each path. It is `None` for the outputs of a deleted job.
     pub data: BTreeMap<String, Option<String>>,
@@ -89,21 +89,9 @@ pub fn describe(
 impl Description {
     /// Replaces the outputs by the list that the run's node has now.
     pub fn set_outputs(&mut self, entries: Vec<Entry>) {
-        let Some(observation) = self.observation.as_mut().filter(|it| it.outputs.is_some()) else {
-            return;
-        };
-        // Clients of 0.6 read the observation.
-        observation.outputs = Some(entries.iter().map(|entry| entry.output.clone()).collect());
-        self.wrote = Some(entries);
-    }
-
-    /// Returns the outputs, also if a coordinator of 0.6 has described the run.
-    pub fn outputs(&self) -> Vec<Entry> {
-        self.wrote.clone().unwrap_or_else(|| {
-            let reported = self.observation.iter().flat_map(|it| it.outputs.iter().flatten());
-            let custody = |is_kept| if is_kept { Custody::Kept } else { Custody::OnlyFolder };
-            reported.map(|it| Entry { output: it.clone(), custody: custody(it.is_kept) }).collect()
-        })
+        if self.observation.as_ref().is_some_and(|it| it.outputs.is_some()) {
+            self.wrote = Some(entries);
+        }
     }
 
     /// Returns the labels and the lines of what is known besides the command.
@@ -127,7 +115,7 @@ impl Description {
             ("Code", self.code()),
             ("Python", python.collect()),
             ("Data", data.collect()),
-            ("Wrote", self.outputs().iter().map(output_line).collect()),
+            ("Wrote", self.wrote.iter().flatten().map(output_line).collect()),
         ];
         fields.retain(|(_, lines)| !lines.is_empty());
         for (_, lines) in fields.iter_mut().filter(|(_, lines)| lines.len() > MAX_LINES + 1) {

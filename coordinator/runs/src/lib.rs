@@ -4,7 +4,6 @@
 //! The web page, the gRPC API and the commands only present what this crate returns.
 
 pub mod access;
-pub mod before_0_6;
 pub mod columns;
 pub mod comparison;
 pub mod configuration;

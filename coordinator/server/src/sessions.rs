@@ -16,7 +16,7 @@ use muster_apiserver::{AuthCache, Caller, DISK_PRESSURE, caller, status_of, with
 use muster_diagnosis::reports::Reports;
 use muster_driver::{Driver, DriverError};
 use muster_model::{
-    ErrorCode, Millis, NodeId, NodeName, Reason, Taint, TaintChange, TaintEffect, Uid,
+    ErrorCode, Millis, NodeId, NodeName, Reason, Release, Taint, TaintChange, TaintEffect, Uid,
 };
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as FromAgent;
@@ -91,6 +91,9 @@ impl AgentService {
     /// Validates an agent's `Hello` and registers its node.
     async fn admit(&self, hello: &wire::Hello) -> Result<NodeId, Status> {
         let own_version = env!("CARGO_PKG_VERSION");
+        Release::check_peer("the agent", &hello.version).map_err(|error| {
+            with_code(Code::FailedPrecondition, ErrorCode::MEMBERS_TOO_OLD, error.to_string())
+        })?;
         if hello.protocol != muster_proto::SESSION_PROTOCOL {
             return Err(Status::failed_precondition(format!(
                 "this coordinator ({own_version}) speaks session protocol {}, the agent ({}) \
@@ -247,7 +250,6 @@ impl AgentService {
 impl wire::agents_server::Agents for AgentService {
     type SessionStream = ReceiverStream<Result<wire::CoordinatorMessage, Status>>;
     type ServeCallStream = BoxStream<'static, Result<wire::CallInput, Status>>;
-    type ExecStream = BoxStream<'static, Result<wire::ExecInput, Status>>;
     type GetParentFolderStream = Chunks;
     type RelayDataSetStream = relay::Pieces;
     type ExecInPeerStream = ExecOutputs;
@@ -301,21 +303,6 @@ impl wire::agents_server::Agents for AgentService {
         request: Request<Streaming<wire::CallOutput>>,
     ) -> Result<Response<Self::ServeCallStream>, Status> {
         self.context.calls.accept(request.into_inner()).await.map(Response::new)
-    }
-
-    async fn send_log(
-        &self,
-        request: Request<Streaming<wire::LogUpload>>,
-    ) -> Result<Response<wire::SendLogReply>, Status> {
-        self.context.calls.accept_legacy_log(request.into_inner()).await?;
-        Ok(Response::new(wire::SendLogReply {}))
-    }
-
-    async fn exec(
-        &self,
-        request: Request<Streaming<wire::ExecOutput>>,
-    ) -> Result<Response<Self::ExecStream>, Status> {
-        self.context.calls.accept_legacy_exec(request.into_inner()).await.map(Response::new)
     }
 
     async fn exec_in_peer(
@@ -472,10 +459,9 @@ async fn run_writer(
     send(outbound, ToAgent::Welcome(welcome)).await?;
     send_orders(outbound, true, orders).await?;
 
-    // After a restore, an unknown job may be newer than the backup. An agent that cannot set its
-    // files aside is not told about it.
+    // After a restore, an unknown job may be newer than the backup.
     let keep_files = epoch > 0;
-    if !forgotten.is_empty() && (!keep_files || hello.epoch.is_some()) {
+    if !forgotten.is_empty() {
         let forget = wire::ForgetJobs { uids: forgotten, keep_files };
         send(outbound, ToAgent::ForgetJobs(forget)).await?;
     }
@@ -484,7 +470,7 @@ async fn run_writer(
     address_book.mark_changed();
     loop {
         tokio::select! {
-            changes = inbox.take() => send_changes(context, node, hello, changes, outbound).await?,
+            changes = inbox.take() => send_changes(context, node, changes, outbound).await?,
             changed = address_book.changed() => {
                 changed.map_err(|_| status_of(&DriverError::Stopping))?;
                 let addresses = address_book.borrow_and_update().values().cloned().collect();
@@ -499,7 +485,6 @@ async fn run_writer(
 async fn send_changes(
     context: &SessionContext,
     node: NodeId,
-    hello: &wire::Hello,
     changes: SessionChanges,
     outbound: &Outbound,
 ) -> Result<(), Status> {
@@ -528,10 +513,8 @@ async fn send_changes(
         send(outbound, ToAgent::ForgetJobs(wire::ForgetJobs { uids, keep_files: false })).await?;
     }
 
-    for order in changes.calls {
-        if let Some(body) = order.into_message(hello) {
-            send(outbound, body).await?;
-        }
+    for call in changes.calls {
+        send(outbound, call).await?;
     }
 
     Ok(())

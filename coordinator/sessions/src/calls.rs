@@ -8,7 +8,7 @@
 mod curves;
 mod downloads;
 mod exec;
-mod legacy;
+mod forwarded_ports;
 mod outputs;
 mod questions;
 mod step_folders;
@@ -24,9 +24,9 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _};
 use muster_model::NodeId;
-use muster_proto::legacy::Payload;
 use muster_proto::v1 as wire;
 use muster_proto::v1::call::Kind;
+use muster_proto::v1::coordinator_message::Body as ToAgent;
 use muster_proto::v1::{answer, call_input, call_output, question};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -38,7 +38,7 @@ use uuid::Uuid;
 pub use self::curves::{CurveDetail, CurvePiece, CurveQuery, CurveSource};
 pub use self::downloads::LogReader;
 pub use self::exec::{ExecInputs, ExecOutputs, first_input};
-pub use self::legacy::{port_from_member, port_to_member};
+pub use self::forwarded_ports::{port_from_member, port_to_member};
 pub use self::outputs::NoListing;
 pub use self::step_folders::{FolderSurvey, Missing, Whereabouts};
 use crate::convert;
@@ -96,20 +96,6 @@ pub enum CallError {
     Failed(String),
 }
 
-/// A message about a call that a session must send to its agent.
-#[derive(Debug)]
-pub enum CallOrder {
-    Open {
-        id: u64,
-        kind: Kind,
-    },
-    Ask(wire::Question),
-    /// The caller has stopped reading the log or the files.
-    Close {
-        id: u64,
-    },
-}
-
 /// The calls that this member makes to agents.
 pub struct AgentCalls {
     hub: Arc<Hub>,
@@ -129,7 +115,6 @@ struct PendingCall {
 }
 
 struct Caller {
-    payload: Payload,
     inputs: CallInputs,
     outputs: oneshot::Sender<CallOutputs>,
 }
@@ -162,10 +147,6 @@ impl AgentCalls {
         let is_interactive =
             matches!(call, Call::Exec { .. } | Call::Port { .. } | Call::DataSetUpload { .. });
         let (order, inputs) = call.into_order(id);
-        let payload = match &order {
-            CallOrder::Open { kind, .. } => Payload::of(kind),
-            CallOrder::Ask(_) | CallOrder::Close { .. } => Payload::Native,
-        };
         let closed = CancellationToken::new();
         let until_closed =
             || stream::pending().take_until(closed.clone().cancelled_owned()).boxed();
@@ -177,7 +158,7 @@ impl AgentCalls {
             let mut pending = self.pending.lock();
             let session = self.hub.session(node).ok_or(CallError::NotConnected)?;
             session.put(|changes| changes.calls.push(order));
-            let caller = Some(Caller { payload, inputs, outputs });
+            let caller = Some(Caller { inputs, outputs });
             let _close = closed.clone().drop_guard();
             pending.insert(id, PendingCall { session, is_download, caller, _close });
         }
@@ -186,7 +167,6 @@ impl AgentCalls {
         let response = if is_interactive {
             timeout(CONNECT_TIMEOUT, response).await.map_err(|_| CallError::NotConnected)?
         } else {
-            // An old agent responds with the first line of a log, which may take any time.
             response.await
         };
 
@@ -215,20 +195,16 @@ impl AgentCalls {
             return Err(Status::invalid_argument("the first message must name the call"));
         };
         let bodies = until_error(outputs).filter_map(|output| std::future::ready(output.body));
-        let inputs = self.connect(id, |_| decode(bodies))?;
+        let inputs = self.connect(id, decode(bodies))?;
         Ok(inputs.map(|body| Ok(wire::CallInput { body: Some(body) })).boxed())
     }
 
     /// Hands an agent's outputs to the caller that waits for them, and returns the caller's inputs.
-    fn connect(
-        &self,
-        id: u64,
-        outputs: impl FnOnce(Payload) -> CallOutputs,
-    ) -> Result<CallInputs, Status> {
+    fn connect(&self, id: u64, outputs: CallOutputs) -> Result<CallInputs, Status> {
         let cancelled = || Status::cancelled("nobody waits for this call any more");
         let caller = self.pending.lock().get_mut(&id).and_then(|call| call.caller.take());
         let caller = caller.ok_or_else(cancelled)?;
-        caller.outputs.send(outputs(caller.payload)).map_err(|_| cancelled())?;
+        caller.outputs.send(outputs).map_err(|_| cancelled())?;
         Ok(self.until_stop(caller.inputs))
     }
 
@@ -256,7 +232,7 @@ impl fmt::Debug for AgentCalls {
 }
 
 impl Call {
-    fn into_order(self, id: u64) -> (CallOrder, Option<CallInputs>) {
+    fn into_order(self, id: u64) -> (ToAgent, Option<CallInputs>) {
         let (kind, inputs) = match self {
             Self::Log(log) => (Kind::Log(log), None),
             Self::Files(files) => (Kind::Files(files), None),
@@ -277,19 +253,17 @@ impl Call {
                 Some(inputs),
             ),
             Self::Question(about) => {
-                return (CallOrder::Ask(wire::Question { number: id, about: Some(about) }), None);
+                let question = wire::Question { number: id, about: Some(about) };
+                return (ToAgent::Question(question), None);
             }
         };
-        (CallOrder::Open { id, kind }, inputs)
+        (ToAgent::Call(wire::Call { id, kind: Some(kind) }), inputs)
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let call = self.calls.pending.lock().remove(&self.id);
-        if let Some(call) = call.filter(|call| call.is_download) {
-            call.session.put(|changes| changes.calls.push(CallOrder::Close { id: self.id }));
-        }
+        self.calls.pending.lock().remove(&self.id);
     }
 }
 

@@ -14,8 +14,6 @@ use muster_state::Effect;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::calls::CallOrder;
-
 /// The pending changes of one subscriber.
 #[derive(Debug, Default)]
 pub struct Inbox<T> {
@@ -31,7 +29,7 @@ pub struct SessionChanges {
     /// Jobs that have been deleted.
     pub gone: BTreeSet<Uid>,
     /// Calls that were opened or closed, in chronological order.
-    pub calls: Vec<CallOrder>,
+    pub calls: Vec<muster_proto::v1::coordinator_message::Body>,
 }
 
 /// The pending changes of a watcher.

@@ -18,9 +18,9 @@ mod tunnels;
 mod witness;
 
 pub use calls::{
-    AgentCalls, Call, CallError, CallInputs, CallOrder, CallOutput, CallOutputs, CurveDetail,
-    CurvePiece, CurveQuery, CurveSource, ExecInputs, ExecOutputs, FolderSurvey, LogReader, Missing,
-    NoListing, Whereabouts, first_input, port_from_member, port_to_member,
+    AgentCalls, Call, CallError, CallInputs, CallOutput, CallOutputs, CurveDetail, CurvePiece,
+    CurveQuery, CurveSource, ExecInputs, ExecOutputs, FolderSurvey, LogReader, Missing, NoListing,
+    Whereabouts, first_input, port_from_member, port_to_member,
 };
 pub use dial::{Connection as PeerConnection, PeerClient, PeerDialer};
 pub use hub::{

@@ -171,7 +171,7 @@ function chartsOf(sources, names, axis) {
       if (averaged) return { ...line, points: smoothed(averaged), unsmoothed: line.points };
       if (fetched[index].means?.has(name) && line.points.some(isFinitePoint)) {
         gaps.push(
-          `The curves of "${source.name}" are not smoothed: that needs their points, on a node of version 0.5 or later.`,
+          `The curves of "${source.name}" are not smoothed: that needs their points from a node.`,
         );
       }
       return line;

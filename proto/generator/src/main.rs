@@ -41,7 +41,6 @@ const SHARED_BYTES: &[&str] = &[
     ".muster.v1.DataSetPiece.data",
     ".muster.v1.FolderPart.data",
     ".muster.v1.GatewayBytes.data",
-    ".muster.v1.ImagePart.data",
     ".muster.v1.Object.json",
     ".muster.v1.PeerMessages.messages",
     ".muster.v1.ReplicaGroup.member",

@@ -98,7 +98,7 @@ def _request() -> str:
 
 
 def _is_new_request(saved: str) -> bool:
-    """The request is unknown with a coordinator before 0.7, or with an unreadable manifest."""
+    """The request is unknown if the job's manifest is unreadable."""
     if _REQUEST_VARIABLE not in os.environ:
         return saved.partition("/")[0] != os.environ["MUSTER_JOB_UID"]
     return saved != _request()

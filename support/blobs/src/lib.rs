@@ -8,7 +8,6 @@
 //! implement [`Source`] for its store, and add that to [`BlobService`].
 
 mod digest;
-mod legacy;
 mod peer;
 mod request;
 mod service;
@@ -16,7 +15,6 @@ mod service;
 mod tests;
 
 pub use digest::{Digest, Hasher, ParseDigestError};
-pub use legacy::{from_folder_part, to_folder_part};
 pub use muster_proto::v1::BlobChunk;
 pub use peer::Peer;
 pub use request::{BlobRequest, Chunks, Collection, Selection, Source};

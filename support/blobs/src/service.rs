@@ -10,8 +10,7 @@ use crate::request::{BlobRequest, Chunks, Collection, Source};
 
 /// Routes each request to the store for its collection.
 ///
-/// It implements `Blobs` and the older `FolderParts` and `ImageParts`. It does not check who is
-/// calling: the server that registers it must do that.
+/// It does not check who is calling: the server that registers it must do that.
 #[derive(Debug, Clone, Default)]
 pub struct BlobService {
     pub data_sets: Option<Arc<dyn Source>>,
@@ -19,22 +18,6 @@ pub struct BlobService {
     pub images: Option<Arc<dyn Source>>,
     pub models: Option<Arc<dyn Source>>,
     pub trees: Option<Arc<dyn Source>>,
-}
-
-impl BlobService {
-    pub(crate) async fn route(&self, request: BlobRequest) -> Result<Chunks, Status> {
-        let source = match request.collection {
-            Collection::Folder(_) => &self.folders,
-            Collection::ImagePull(_) => &self.images,
-            Collection::Model(_) => &self.models,
-            Collection::Tree => &self.trees,
-            Collection::DataSet(_) => &self.data_sets,
-        };
-        match source {
-            Some(source) => source.get(request).await,
-            None => Err(Status::not_found("this machine does not serve that kind of collection")),
-        }
-    }
 }
 
 #[tonic::async_trait]
@@ -45,6 +28,17 @@ impl Blobs for BlobService {
         &self,
         request: Request<GetBlobsRequest>,
     ) -> Result<Response<Chunks>, Status> {
-        self.route(request.into_inner().try_into()?).await.map(Response::new)
+        let request = BlobRequest::try_from(request.into_inner())?;
+        let source = match request.collection {
+            Collection::Folder(_) => &self.folders,
+            Collection::ImagePull(_) => &self.images,
+            Collection::Model(_) => &self.models,
+            Collection::Tree => &self.trees,
+            Collection::DataSet(_) => &self.data_sets,
+        };
+        match source {
+            Some(source) => source.get(request).await.map(Response::new),
+            None => Err(Status::not_found("this machine does not serve that kind of collection")),
+        }
     }
 }

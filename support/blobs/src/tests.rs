@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use muster_proto::v1::blobs_server::BlobsServer;
-use muster_proto::v1::folder_parts_server::FolderPartsServer;
-use muster_proto::v1::image_parts_server::ImagePartsServer;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::server::TcpIncoming;
@@ -54,28 +52,19 @@ async fn call(routes: Routes, request: BlobRequest) -> Result<String, Status> {
 }
 
 #[tokio::test]
-async fn requests_arrive_unchanged_at_peers_of_every_version() {
+async fn requests_arrive_unchanged_at_a_peer() {
     let service = BlobService {
         folders: Some(Arc::new(Echo)),
         images: Some(Arc::new(Echo)),
         ..BlobService::default()
     };
-    let current = Routes::new(BlobsServer::new(service.clone()));
-    let old_agent = Routes::new(FolderPartsServer::new(service.clone()))
-        .add_service(ImagePartsServer::new(service.clone()));
-    let deny = |_: Request<()>| Err(Status::permission_denied("unknown service"));
-    let old_member = old_agent.clone().add_service(BlobsServer::with_interceptor(service, deny));
-    for routes in [current, old_agent, old_member] {
-        for request in [
-            folder_request(),
-            image_request(Selection::Name("manifests/latest".into())),
-            image_request(Selection::Digests(vec![Digest::Sha512([1; 64])])),
-        ] {
-            assert_eq!(
-                call(routes.clone(), request.clone()).await.unwrap(),
-                format!("{request:?}")
-            );
-        }
+    let routes = Routes::new(BlobsServer::new(service));
+    for request in [
+        folder_request(),
+        image_request(Selection::Name("manifests/latest".into())),
+        image_request(Selection::Digests(vec![Digest::Sha512([1; 64])])),
+    ] {
+        assert_eq!(call(routes.clone(), request.clone()).await.unwrap(), format!("{request:?}"));
     }
 }
 

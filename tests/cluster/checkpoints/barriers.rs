@@ -91,7 +91,10 @@ fn a_gang_saves_before_it_is_suspended_or_drained() {
     instance.muster(&["suspend", JOB]).ok();
     let first = stopped(1);
     assert_eq!(training.listing()["generations"][0]["lastStep"], first, "no step is lost");
-    contains(&instance.muster(&["checkpoint", JOB]).stderr, "not all of its ranks are running");
+    contains(
+        &instance.muster(&["checkpoints", "save", JOB]).stderr,
+        "not all of its ranks are running",
+    );
     instance.muster(&["resume", JOB]).ok();
     training.wait_for_resume(2, first);
     contains(&instance.muster(&["checkpoints", "rm", JOB, "--all"]).stderr, "suspend the job");
@@ -117,7 +120,7 @@ fn a_rank_that_cannot_or_does_not_save_is_named_and_the_training_goes_on() {
         [("full-2", "No space left on device"), ("ignore-2", "went on without saving")]
     {
         training.set_marker(fault);
-        let refused = instance.muster(&["checkpoint", JOB]).stderr;
+        let refused = instance.muster(&["checkpoints", "save", JOB]).stderr;
         contains(&refused, "worker-1 on");
         contains(&refused, reason);
         training.clear_marker(fault);
@@ -131,7 +134,7 @@ fn a_rank_that_never_acknowledges_is_named_after_the_timeout() {
     let instance = Instance::up();
     let training = Training::start(&instance, &json!({"timeout": 3}));
     training.set_marker("hold-save-1");
-    contains(&instance.muster(&["checkpoint", JOB]).stderr, "within 3s");
+    contains(&instance.muster(&["checkpoints", "save", JOB]).stderr, "within 3s");
     let logs = instance.wait_for_logs(JOB, "did not acknowledge it within 3s", 2);
     contains(&logs, "worker-0 on");
     assert!(training.committed_steps().is_empty());
@@ -158,7 +161,7 @@ fn no_rank_is_told_to_save_a_step_that_another_does_not_reach() {
     let training = Training::start(&instance, &json!({}));
     training.set_marker("hold-step-1");
     instance.wait_for_logs(JOB, "is held", 1);
-    let refused = instance.muster(&["checkpoint", JOB]).stderr;
+    let refused = instance.muster(&["checkpoints", "save", JOB]).stderr;
     contains(&refused, "worker-0 on");
     contains(&refused, "has stopped making steps");
     assert_eq!(training.entries(), [""; 0]);

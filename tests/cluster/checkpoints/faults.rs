@@ -39,7 +39,7 @@ impl Ddp {
     }
 
     fn baseline(&self) -> Baseline {
-        let path = self.0.muster(&["checkpoint", JOB]).ok().stdout.trim().to_owned();
+        let path = self.0.muster(&["checkpoints", "save", JOB]).ok().stdout.trim().to_owned();
         let generations = self.listing()["generations"].as_array().expect("a list").clone();
         let step = generations.last().and_then(|last| last["savedStep"].as_u64()).expect("a step");
         Baseline { path, step, generations: generations.len(), loss: self.loss_after(step) }
@@ -118,7 +118,7 @@ fn after_each_fault_the_loss_goes_on_from_the_committed_step() {
 
     let baseline = ddp.baseline();
     let ballast = disk.fill();
-    contains(&ddp.0.muster(&["checkpoint", JOB]).stderr, "no checkpoint was committed");
+    contains(&ddp.0.muster(&["checkpoints", "save", JOB]).stderr, "no checkpoint was committed");
     ddp.assert_resumes_from(&baseline);
     drop(ballast);
 

@@ -56,12 +56,12 @@ fn a_full_or_read_only_disk_is_named_and_harms_no_checkpoint() {
     let training = Training::start(&instance, &json!({"folder": disk.path(), "keep": 1}));
     let step = training.save();
     let ballast = disk.fill();
-    contains(&instance.muster(&["checkpoint", JOB]).stderr, "No space left on device");
+    contains(&instance.muster(&["checkpoints", "save", JOB]).stderr, "No space left on device");
     training.signal(1, Signal::KILL);
     training.wait_for_resume(2, step);
     drop(ballast);
     until("no file is open", || disk.run("mount", &["-o", "remount,ro"]).then_some(()));
-    contains(&instance.muster(&["checkpoint", JOB]).stderr, "Read-only file system");
+    contains(&instance.muster(&["checkpoints", "save", JOB]).stderr, "Read-only file system");
     training.signal(1, Signal::KILL);
     training.wait_for_end(3);
     training.assert_described("is read-only; give muster.init() a folder");

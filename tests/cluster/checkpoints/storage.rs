@@ -92,7 +92,7 @@ impl Nodes {
 impl Training<'_> {
     /// Requests a checkpoint, waits until it reaches `durability`, and returns its step.
     pub(super) fn save_until(self, durability: &str) -> u64 {
-        self.0.muster(&["checkpoint", JOB]).ok();
+        self.0.muster(&["checkpoints", "save", JOB]).ok();
         self.wait_for_durability(durability)
     }
 

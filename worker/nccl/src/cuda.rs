@@ -29,7 +29,7 @@ const MIN_FREE_BYTES: usize = 2 << 30;
 const INPUT_FACTOR: u32 = 0x9e37_79b1;
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
-/// The iterations that are timed together. Agents of 0.2 run one such batch.
+/// The iterations that are timed together.
 const BATCH_ITERATIONS: u32 = 5;
 const MIN_MEASURING_TIME: Duration = Duration::from_secs(1);
 /// This many batches run unless they take longer than [`MAX_MEASURING_TIME`].
@@ -104,7 +104,7 @@ impl Gpu {
         let id = sys::ncclUniqueId { internal: id.map(|byte| c_char::from_ne_bytes([byte])) };
         // NCCL takes the device from the thread's context.
         self.stream.context().bind_to_thread()?;
-        let chunk = vec![input_of(plan, rank); CHUNK_LEN];
+        let chunk = vec![input_of(rank); CHUNK_LEN];
         for start in (0..PAYLOAD_LEN).step_by(CHUNK_LEN) {
             self.stream.memcpy_htod(&chunk, &mut self.input.slice_mut(start..start + CHUNK_LEN))?;
         }
@@ -120,9 +120,8 @@ impl Gpu {
 }
 
 impl Rank<'_> {
-    /// Returns the time of one iteration. With [`NcclPlan::repeat`], that is the best of several
-    /// batches, so that a thread which loses its core for a moment does not make the node look
-    /// slow.
+    /// Returns the time of one iteration. It is the best of several batches, so that a thread
+    /// which loses its core for a moment does not make the node look slow.
     pub(crate) fn measure(&mut self) -> Result<Duration, Error> {
         let started = Instant::now();
         let mut best = Duration::MAX;
@@ -130,7 +129,7 @@ impl Rank<'_> {
             best = best.min(self.time_batch(BATCH_ITERATIONS)?);
             let limit = if batches < MIN_BATCHES { MAX_MEASURING_TIME } else { MIN_MEASURING_TIME };
             // All ranks must make the same calls, whatever their own clocks say.
-            if !self.plan.repeat || !self.vote(started.elapsed() < limit)? {
+            if !self.vote(started.elapsed() < limit)? {
                 break;
             }
         }
@@ -159,7 +158,7 @@ impl Rank<'_> {
     }
 
     fn verify(&self) -> Result<(), Error> {
-        let inputs = (0..self.plan.ranks).map(|rank| input_of(self.plan, rank));
+        let inputs = (0..self.plan.ranks).map(input_of);
         let expected = vec![inputs.fold(0, u32::wrapping_add); CHUNK_LEN];
         let mut chunk = vec![0_u32; CHUNK_LEN];
         for start in (0..PAYLOAD_LEN).step_by(CHUNK_LEN) {
@@ -199,9 +198,8 @@ impl From<NcclError> for Error {
     }
 }
 
-/// A plan that does not repeat may include ranks of 0.2, which use no factor.
-fn input_of(plan: &NcclPlan, rank: u32) -> u32 {
-    (rank + 1).wrapping_mul(if plan.repeat { INPUT_FACTOR } else { 1 })
+fn input_of(rank: u32) -> u32 {
+    (rank + 1).wrapping_mul(INPUT_FACTOR)
 }
 
 fn enqueue_sum(

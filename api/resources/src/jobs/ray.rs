@@ -39,9 +39,8 @@ const OLDEST_RAY: [u32; 2] = [2, 52];
 const LAUNCHER_VARIABLE: &str = "MUSTER_RAY_LAUNCHER";
 /// The launcher looks for this file beside itself.
 const SETTINGS_PATH: &str = "/etc/muster-ray/settings.json";
-/// What an agent runs if it does not replace this file with the launcher.
-const OUTDATED_AGENT: &str =
-    "raise SystemExit('the agent of this node is older than 0.4 and cannot run Ray; upgrade it')\n";
+/// The agent replaces this text with the launcher.
+const LAUNCHER_PLACEHOLDER: &str = "raise SystemExit('only an agent of Muster can start Ray')\n";
 
 pub(crate) struct RayJob;
 
@@ -221,7 +220,7 @@ fn injection(settings: &Value) -> Injection {
         .set("RAY_USAGE_STATS_ENABLED", text(0))
         .set_default_in_main("PYTHONUNBUFFERED", text(1))
         .set_in_main(LAUNCHER_VARIABLE, path_of(RAY_LAUNCHER_PATH))
-        .file(RAY_LAUNCHER_PATH, 0o444, text(OUTDATED_AGENT))
+        .file(RAY_LAUNCHER_PATH, 0o444, text(LAUNCHER_PLACEHOLDER))
         .file(SETTINGS_PATH, 0o444, file);
     injection
 }

@@ -618,8 +618,7 @@ keys! {
         scopes: &[Scope::NodeLabel],
         value_type: ValueType::Text,
         default: "",
-        description: "Agents from version 0.3 on set it to `true`. Only such nodes get replicas of \
-            [services](serving/gateway.md#replicas).",
+        description: "Every agent sets it to `true`.",
     }
     RUN_AS = "muster.dev/run-as" {
         scopes: &[Scope::Namespace],

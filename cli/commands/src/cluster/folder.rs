@@ -74,11 +74,7 @@ pub(crate) async fn probe_sharing(
     let started = Instant::now();
     let mut has_announced = false;
     loop {
-        let found = match client.find_file(request.clone()).await {
-            // Older coordinators do not store folders, so assume that the directory is shared.
-            Err(error) if error.is_unimplemented() => return Ok(Some(true)),
-            found => found?,
-        };
+        let found = client.find_file(request.clone()).await?;
         let is_lacking = found.with as usize + found.silent.len() < found.nodes as usize;
         if is_lacking || found.silent.is_empty() {
             return Ok(Some(found.with > 0 && !is_lacking));

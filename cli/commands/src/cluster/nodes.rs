@@ -101,7 +101,6 @@ pub(crate) async fn outline_for(
     };
     let selector: BTreeMap<String, String> = pairs.collect();
     let reply = match client.capacity_with(request).await {
-        Err(error) if error.is_unimplemented() => return Ok(Outline::default()),
         Err(error @ Error::Refused { .. }) if !error.is_transient() => {
             return Ok(Outline::default());
         }
@@ -125,27 +124,12 @@ fn vendor_of(resource: &str) -> GpuVendor {
     if resource == GpuVendor::Amd.resource().0 { GpuVendor::Amd } else { GpuVendor::Nvidia }
 }
 
-/// The GPU models of a cluster.
-pub(crate) struct GpuModels {
-    /// The vendor of each product name.
-    pub(crate) vendors: BTreeMap<String, GpuVendor>,
-    /// Whether a pod can name them by their short names.
-    pub(crate) are_matched_by_coordinator: bool,
-}
-
-/// Returns the GPU models of the nodes, or `None` if the coordinator is too old to name them. Every
-/// user with a role may ask this.
-pub(crate) async fn gpu_models(client: &Client) -> Result<Option<GpuModels>, Failure> {
-    let reply = match client.capacity("").await {
-        Err(error) if error.is_unimplemented() => return Ok(None),
-        reply => reply?,
-    };
-
-    let mut models = BTreeMap::new();
-    for model in reply.gpu_models.into_iter().filter(|model| !model.name.is_empty()) {
-        models.insert(model.name, vendor_of(&model.resource));
-    }
-    Ok(Some(GpuModels { vendors: models, are_matched_by_coordinator: reply.matches_gpu_models }))
+/// Returns the product name and the vendor of each GPU model of the nodes. Every user with a role
+/// may ask this.
+pub(crate) async fn gpu_models(client: &Client) -> Result<BTreeMap<String, GpuVendor>, Failure> {
+    let models = client.capacity("").await?.gpu_models.into_iter();
+    let named = models.filter(|model| !model.name.is_empty());
+    Ok(named.map(|model| (model.name, vendor_of(&model.resource))).collect())
 }
 
 /// Returns the names of all nodes.

@@ -204,19 +204,13 @@ impl Recording {
 
 impl Project {
     async fn attach(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
-        let mut project = self.clone();
-        project.request.namespace.clone_from(&job.namespace);
-        project.request.job_uid.clone_from(&job.uid);
-        let reply = match client.record_code(project.request.clone()).await {
-            Err(error) if error.is_unimplemented() || error.is_not_found() => return Ok(()),
-            reply => reply?,
-        };
-        // A coordinator before 0.6 takes the root of the code for the job's directory.
-        if !reply.has_directory && !project.request.directory.is_empty() {
-            project.read(client, self.directory.clone()).await?;
-            client.record_code(project.request).await?;
+        let mut request = self.request.clone();
+        request.namespace.clone_from(&job.namespace);
+        request.job_uid.clone_from(&job.uid);
+        match client.record_code(request).await {
+            Err(error) if !error.is_not_found() => Err(error.into()),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Reads the code below `root`, unless the job has its own copy of the directory.

@@ -63,15 +63,6 @@ impl<'c> Watch<'c> {
     }
 
     async fn enqueue(&mut self, event: api::WatchEvent) -> Result<(), Error> {
-        // A coordinator before 0.5 sends all nodes, even to a watch that names one.
-        if self.known.is_named
-            && let Some(api::Object { r#ref: Some(reference), .. }) = &event.object
-            && reference.kind == "Node"
-            && reference.name != self.request.name
-        {
-            return Ok(());
-        }
-
         for missing in self.known.record(&event) {
             if !is_archived(self.client, &self.request, &missing).await? {
                 let object = Some(api::Object { r#ref: Some(missing), ..api::Object::default() });

@@ -26,7 +26,6 @@ use serde_json::json;
 
 use self::addresses::Source;
 pub(super) use self::addresses::with_scheme;
-pub(super) use self::archives::Archives;
 pub(super) use self::progress::Counter;
 use self::remote::Remote;
 pub(super) use self::written::{Coverage, check_destination, directory, download_listing, fetch};

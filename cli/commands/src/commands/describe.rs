@@ -61,12 +61,12 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     };
     if matches!(outputs, Known::Unknown) {
         print_message(
-            "the job's outputs are not listed: that takes the role of an editor, and nodes of \
-             version 0.5 that list them within ten seconds",
+            "the job's outputs are not listed: that takes the role of an editor, and nodes that \
+             list them within ten seconds",
         );
     }
 
-    let (run, code) = recorded_run(&client, &found).await?;
+    let run = recorded_run(&client, &found).await?;
 
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let events = parse_all(&events)?;
@@ -84,7 +84,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         if let Known::Listed(listing) = &outputs {
             description["outputs"] = outputs::to_json(listing);
         }
-        if let Some(code @ (Code::Stored(_) | Code::Expired)) = &code {
+        if let Some(code @ (Code::Stored(_) | Code::Expired)) = run.as_ref().map(|run| &run.code) {
             description["code"] = json!({"missing": *code == Code::Expired});
         }
         if let Some(run) = &run {
@@ -94,7 +94,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         return Ok(ExitCode::SUCCESS);
     }
 
-    print_header(&object, run.as_ref(), code.as_ref());
+    print_header(&object, run.as_ref());
     match &found.summary {
         Some(summary) => {
             let reference = found.r#ref.clone().unwrap_or_default();
@@ -160,7 +160,7 @@ async fn print_experiment(client: &Client, global: &Global, object: &Value) -> R
     Ok(())
 }
 
-fn print_header(object: &Value, run: Option<&Description>, code: Option<&Code>) {
+fn print_header(object: &Value, run: Option<&Description>) {
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
     print_field("Name:", &text(object.meta(MetaField::Name)));
     if let Some(description) = run {
@@ -172,9 +172,6 @@ fn print_header(object: &Value, run: Option<&Description>, code: Option<&Code>) 
 
     print_field("Kind:", &format!("{} ({})", text(&object["kind"]), text(&object["apiVersion"])));
     print_field("UID:", &text(object.meta(MetaField::Uid)));
-    if run.is_none() && code == Some(&Code::Expired) {
-        print_field("Code:", "missing; its record has expired, or was lost in a restore");
-    }
 }
 
 fn print_run(description: &Description) {
@@ -192,27 +189,14 @@ fn print_run(description: &Description) {
     line("");
 }
 
-/// Returns the record of a job and its code. A coordinator of 0.5 tells only editors about the
-/// code.
+/// Returns the record of a job, or `None` for another object.
 async fn recorded_run(
     client: &Client,
     object: &api::Object,
-) -> Result<(Option<Description>, Option<Code>), Failure> {
-    let (Some(_), Some(job)) = (&object.summary, object.r#ref.clone()) else {
-        return Ok((None, None));
-    };
+) -> Result<Option<Description>, Failure> {
+    let (Some(_), Some(job)) = (&object.summary, object.r#ref.clone()) else { return Ok(None) };
     let run = api::RunName { kind: job.kind, namespace: job.namespace, name: job.name };
-    match client.describe_run(run.clone()).await {
-        Err(error) if error.is_unimplemented() => {
-            let Ok(reply) = client.run_record(run).await else { return Ok((None, None)) };
-            Ok((None, Some(decode::<RunRecord>(&reply.json)?.code)))
-        }
-        reply => {
-            let description: Description = decode(&reply?.json)?;
-            let code = description.code.clone();
-            Ok((Some(description), Some(code)))
-        }
-    }
+    Ok(Some(decode(&client.describe_run(run).await?.json)?))
 }
 
 fn print_events(events: &[api::Object]) -> Result<(), Failure> {

@@ -89,7 +89,7 @@ async fn compare(
 ) -> Result<Comparison, Failure> {
     let reply =
         client.compare_runs(api::CompareRunsRequest { runs, with_code: true, folder }).await;
-    decode(&reply.map_err(explain_old_coordinator)?.json)
+    decode(&reply?.json)
 }
 
 pub(super) async fn compare_with_folder(
@@ -101,10 +101,6 @@ pub(super) async fn compare_with_folder(
 ) -> Result<Comparison, Failure> {
     let sources = recording::send_sources(client, global, directory, record).await?;
     let mut comparison = compare(client, vec![run], sources.code).await?;
-    if comparison.runs.len() == 1 {
-        let message = "a comparison with the working folder needs a coordinator of version 0.6";
-        return Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message));
-    }
 
     // A folder that was sent has files that a record leaves out. They would look removed.
     for changes in &mut comparison.code {

@@ -258,16 +258,9 @@ async fn print_pods(
     let options = TableOptions { format, namespaces: args.all_namespaces, is_mixed: false };
     let mut printer = PodListPrinter::new(options);
 
-    match Spinner::show_during("listing", client.list_chunks(request.clone())).await {
-        Ok(mut chunks) => {
-            while let Some(chunk) = chunks.next().await? {
-                printer.add(&chunk.items)?;
-            }
-        }
-        Err(error) if error.is_unimplemented() => {
-            printer.add(&client.list(request).await?.items)?
-        }
-        Err(error) => return Err(error.into()),
+    let mut chunks = Spinner::show_during("listing", client.list_chunks(request)).await?;
+    while let Some(chunk) = chunks.next().await? {
+        printer.add(&chunk.items)?;
     }
 
     printer.finish()?;

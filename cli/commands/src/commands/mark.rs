@@ -68,7 +68,7 @@ async fn apply(
     let Target { kind, name } = resolve::job(&client, global, Target::parse(run)).await?;
     let run = Some(api::RunName { kind, namespace: global.namespace.clone(), name });
     let api::MarkRunReply { name, is_marked, note, warnings } =
-        send(&client, api::MarkRunRequest { run, ..change }).await?;
+        client.mark_run(api::MarkRunRequest { run, ..change }).await?;
 
     for warning in warnings {
         print_message(format!("warning: {warning}"));
@@ -79,14 +79,4 @@ async fn apply(
         line(format!("{name} {outcome}"));
     }
     Ok(ExitCode::SUCCESS)
-}
-
-async fn send(client: &Client, request: api::MarkRunRequest) -> Result<api::MarkRunReply, Failure> {
-    match client.mark_run(request).await {
-        Err(error) if error.is_unimplemented() => Err(Failure::refused(
-            ErrorCode::MEMBERS_TOO_OLD,
-            "marks and notes need a coordinator of version 0.7; upgrade it",
-        )),
-        reply => Ok(reply?),
-    }
 }

@@ -247,9 +247,6 @@ pub enum Command {
     Cancel(Cancel),
     /// Extend the time limit of a job, or of each index of an array.
     Extend(Extend),
-    /// The same as `muster checkpoints save`.
-    #[command(hide = true)]
-    Checkpoint(NamedObject),
     /// Save, list, verify, pin or remove the checkpoints of a job.
     #[command(subcommand)]
     Checkpoints(CheckpointsCommand),
@@ -382,7 +379,6 @@ fn run_with(global: &Global, command: Command, daemons: Daemons) -> Result<ExitC
         Command::Mark(args) => client(mark::mark(global, &args)),
         Command::Note(args) => client(mark::note(global, &args)),
         Command::Extend(args) => client(extend::run(global, &args)),
-        Command::Checkpoint(args) => client(checkpoints::save(global, &args)),
         Command::Checkpoints(command) => client(checkpoints::run(global, command)),
         Command::Curves(args) => client(curves::run(global, &args)),
         Command::Diff(args) => client(diff::run(global, &args)),

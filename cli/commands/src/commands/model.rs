@@ -51,13 +51,7 @@ pub(super) async fn change(
     if catalog == Catalog::DataSets {
         return Ok(client.change_data_set(request).await?);
     }
-    match client.change_model(request).await {
-        Err(error) if error.is_unimplemented() => {
-            let message = "versions of models need a coordinator of version 0.4; upgrade it";
-            Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message))
-        }
-        reply => Ok(reply?),
-    }
+    Ok(client.change_model(request).await?)
 }
 
 pub(super) async fn alias(

@@ -136,13 +136,7 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
 /// Lists what a policy would delete. The coordinator decides that as it does for the deletion.
 async fn preview(client: &Client, spec: &Value, format: Format) -> Result<(), Failure> {
     let spec = spec.to_string();
-    let expired = match Spinner::show_during("selecting", client.preview_retention(&spec)).await {
-        Err(error) if error.is_unimplemented() => {
-            let message = "this coordinator cannot preview a retention; upgrade it to 0.6";
-            return Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message));
-        }
-        expired => expired?,
-    };
+    let expired = Spinner::show_during("selecting", client.preview_retention(&spec)).await?;
     warn_of_only_copies(client, &expired, "would be").await;
 
     if matches!(format, Format::Json | Format::Yaml) {

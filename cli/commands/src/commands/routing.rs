@@ -131,7 +131,6 @@ fn names(command: &mut Command) -> Option<(Vec<Word<'_>>, Access)> {
         | Command::Suspend(args)
         | Command::Resume(args)
         | Command::Stop(args)
-        | Command::Checkpoint(args)
         | Command::Checkpoints(Checkpoints::Save(args)) => {
             return Some((Word::targets(&mut args.job)?, Control));
         }

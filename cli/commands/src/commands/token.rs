@@ -130,7 +130,7 @@ async fn remove(client: &Client, ids: &[String]) -> Result<(), Failure> {
         line(format!("token/{id} removed"));
     }
 
-    // Up to version 0.3, removing a user's token ended their access.
+    // Whoever removes a user's token may expect that to end their access.
     let mut users = BTreeSet::new();
     for id in ids {
         match tokens.iter().find(|token| token.id == *id) {

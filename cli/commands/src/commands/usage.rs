@@ -174,14 +174,7 @@ pub(super) async fn run(global: &Global, args: &Usage) -> Result<ExitCode, Failu
         by_gpu_type: args.by.contains(&UsageField::GpuType),
     };
 
-    let reply = match connect(global)?.ledger(request).await {
-        Err(error) if error.is_unimplemented() => {
-            return Err(Failure::usage(
-                "the coordinator is older than 0.3 and keeps no usage; upgrade it",
-            ));
-        }
-        reply => reply?,
-    };
+    let reply = connect(global)?.ledger(request).await?;
 
     if reply.summarized_attempts > 0 {
         print_message(format!(

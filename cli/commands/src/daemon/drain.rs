@@ -37,7 +37,7 @@ fn record_process(data: &Path) -> io::Result<()> {
     host::create_shims_lock(data)
 }
 
-/// Waits until the agent has exited. An agent that is older than 0.5 or still starting stays.
+/// Waits until the agent has exited. An agent that is still starting stays.
 pub(crate) fn request(data: &Path) -> io::Result<()> {
     let file = data.join(PROCESS_FILE);
     if has_agent(data)

@@ -10,7 +10,7 @@ use crate::exit::Failure;
 use crate::output::line;
 
 const MAX_NAMED_REPLICAS: usize = 3;
-const NO_ANSWER: &str = "unknown: the node has not answered, or is older than version 0.4";
+const NO_ANSWER: &str = "unknown: the node has not answered";
 
 #[derive(Debug, Default)]
 pub(crate) struct NextRestart {

@@ -39,27 +39,23 @@ pub(crate) enum Known {
     Listed(Box<Listing>),
     /// The nodes keep no files for such a job.
     Nothing,
-    /// The job has a private workspace, but the cluster is too old or too slow to list it, or the
-    /// caller may not read it.
+    /// The job has a private workspace, but the cluster is too slow to list it, or the caller may
+    /// not read it.
     Unknown,
 }
 
 impl Outputs {
-    /// Finds the nodes of a job, or that of one `replica`. Returns `None` if they can only send
-    /// archives.
+    /// Finds the nodes of a job, or that of one `replica`.
     pub(crate) async fn find(
         client: &Client,
         job: &api::Ref,
         replica: &str,
-    ) -> Result<Option<Self>, ClientError> {
+    ) -> Result<Self, ClientError> {
         let api::Ref { kind, namespace, name, .. } = job.clone();
         // `Job` alone would mean a job of any kind.
         let kind = if kind == "Job" { "jobs.batch".into() } else { kind };
         let job = api::FindOutputsRequest { kind, namespace, name, replica: replica.to_owned() };
-        let found = match client.find_outputs(job.clone()).await {
-            Err(error) if error.is_unimplemented() => return Ok(None),
-            found => found?,
-        };
+        let found = client.find_outputs(job.clone()).await?;
 
         let mut nodes = Vec::new();
         for record in found.nodes {
@@ -75,11 +71,11 @@ impl Outputs {
         let api::FindOutputsReply { has_copies, removed_nodes, has_outputs, replica_node, .. } =
             found;
         let max_entries = outputs::MAX_ENTRIES_PER_NODE * nodes.len();
-        Ok(Some(Self {
+        Ok(Self {
             nodes: JobNodes { nodes, has_copies, removed_nodes, max_entries },
             replica_node,
             may_exist: has_outputs,
-        }))
+        })
     }
 
     /// Lists everything that the job has written, for a command that copies it. Returns `None` for
@@ -129,11 +125,11 @@ pub(crate) fn data_of<T>(
 pub(crate) async fn known(client: &Client, job: &api::Ref) -> Known {
     let listing = async {
         match Outputs::find(client, job, "").await {
-            Ok(Some(outputs)) if outputs.may_exist => {
+            Ok(outputs) if outputs.may_exist => {
                 Some(Known::Listed(Box::new(outputs.nodes.list().await)))
             }
-            Ok(Some(_)) => Some(Known::Nothing),
-            Ok(None) | Err(_) => None,
+            Ok(_) => Some(Known::Nothing),
+            Err(_) => None,
         }
     };
     match tokio::time::timeout(MENTION_TIMEOUT, Box::pin(listing)).await {
@@ -155,7 +151,7 @@ pub(crate) async fn check_own_files(
 ) -> Result<(), Failure> {
     written::check_not_lost(client, job, name, path).await?;
     let warning = async {
-        let outputs = Outputs::find(client, job, "").await.ok()??;
+        let outputs = Outputs::find(client, job, "").await.ok()?;
         match outputs.nodes.list_path(path).await {
             Ok(listing) if listing.has_no_own_files || !listing.other_runs.is_empty() => {
                 Some(printable(&listing.warnings().join("; ")))

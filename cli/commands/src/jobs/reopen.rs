@@ -72,8 +72,8 @@ pub(crate) async fn confirm(
     let after = summary(client, job).await?;
     if before.completed_ms != 0 && after.completed_ms == before.completed_ms {
         let message = format!(
-            "{} cannot run again: it belongs to an experiment or a pipeline, its kind cannot be \
-             suspended, or the coordinator is older than 0.3",
+            "{} cannot run again: it belongs to an experiment or a pipeline, or its kind cannot \
+             be suspended",
             job.name
         );
         return Err(Failure::refused(ErrorCode::JOB_ENDED, message));

@@ -109,11 +109,8 @@ pub(crate) async fn of(client: &Client, object: &api::Object) -> Result<Option<V
         return Ok(None);
     }
     let request = api::TrainingRequest { kind: job.kind, namespace: job.namespace, name: job.name };
-    match client.training(request).await {
-        Err(error) if error.is_unimplemented() => Ok(None),
-        reply => Ok(Some(decode::<Value>(&reply?.json)?)
-            .filter(|status| status["generations"][0].is_object())),
-    }
+    let status: Value = decode(&client.training(request).await?.json)?;
+    Ok(status["generations"][0].is_object().then_some(status))
 }
 
 /// Returns the job's last checkpoint if that was aborted. Returns `None` as well if the job cannot
@@ -124,14 +121,14 @@ pub(crate) async fn last_aborted(client: &Client, job: &api::Ref) -> Option<Abor
     decode::<TrainingStatus>(&reply.json).ok()?.last_aborted
 }
 
-/// Returns `None` if the job is gone, or the coordinator keeps no checkpoints.
+/// Returns `None` if the job is gone.
 pub(crate) async fn status(
     client: &Client,
     job: &api::Ref,
 ) -> Result<Option<TrainingStatus>, Failure> {
     let api::Ref { kind, namespace, name, .. } = job.clone();
     match client.training(api::TrainingRequest { kind, namespace, name }).await {
-        Err(error) if error.is_unimplemented() || error.is_not_found() => Ok(None),
+        Err(error) if error.is_not_found() => Ok(None),
         reply => Ok(Some(decode(&reply?.json)?)),
     }
 }

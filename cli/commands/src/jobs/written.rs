@@ -22,11 +22,11 @@ const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RUNS_SHOWN: usize = 20;
 
 /// Returns the list of what a run has written outside a private workspace. It is `None` if the
-/// caller may not read it, or the coordinator is older than 0.6.
+/// caller may not read it.
 pub(crate) async fn list(client: &Client, job: &api::Ref) -> Option<Vec<Entry>> {
     let api::Ref { kind, namespace, name, .. } = job.clone();
     let reply = client.describe_run(api::RunName { kind, namespace, name }).await.ok()?;
-    Some(decode::<Description>(&reply.json).ok()?.outputs())
+    Some(decode::<Description>(&reply.json).ok()?.wrote.unwrap_or_default())
 }
 
 /// Names the selected entries for a message. Returns `None` if there are none.

@@ -375,9 +375,7 @@ fn authorize_service(caller: &Caller, path: &str) -> Result<(), Status> {
         (_, _) if *caller == Caller::Owner => true,
         ("Peers" | "Gateways", _) => matches!(caller, Caller::Member(_)),
         ("Agents" | "Witness", _) => matches!(caller, Caller::Agent { .. }),
-        ("Blobs" | "FolderParts", _) => {
-            matches!(caller, Caller::Agent { .. } | Caller::Member(_))
-        }
+        ("Blobs", _) => matches!(caller, Caller::Agent { .. } | Caller::Member(_)),
         ("Trust", "Enrol") => matches!(caller, Caller::Joiner { .. }),
         ("Trust", "Renew") => matches!(caller, Caller::Agent { .. } | Caller::User { .. }),
         ("Trust", "WhoAmI") => !matches!(caller, Caller::Joiner { .. }),
@@ -450,7 +448,6 @@ mod tests {
             ("/muster.v1.Agents/Session", [false, true, false, false]),
             ("/muster.v1.Witness/Ask", [false, true, false, false]),
             ("/muster.v1.Blobs/GetBlobs", [true, true, false, false]),
-            ("/muster.v1.FolderParts/GetParts", [true, true, false, false]),
             ("/muster.v1.Gateways/Connect", [true, false, false, false]),
             ("/muster.v1.Folders/SendFolder", [false, false, false, true]),
             ("/muster.v1.Trust/Enrol", [false, false, true, false]),

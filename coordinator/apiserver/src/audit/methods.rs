@@ -94,18 +94,14 @@ const READ_ONLY: &[&str] = &[
 /// The traffic between members and agents, and the methods that carry requests which are recorded
 /// one by one.
 const TRANSPORT: &[&str] = &[
-    "Agents/Exec",
     "Agents/Lighthouse",
     "Agents/LocateDataSet",
     "Agents/LocateInputs",
-    "Agents/SendLog",
     "Agents/ServeCall",
     "Agents/Session",
     "Blobs/GetBlobs",
-    "FolderParts/GetParts",
     "Gateways/Connect",
     "Gateways/ReportLoad",
-    "ImageParts/Get",
     "Muster/Change",
     "Notebooks/Browse",
     "Peers/Announce",

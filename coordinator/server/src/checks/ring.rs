@@ -68,9 +68,8 @@ impl<'a> Ring<'a> {
         nodes: &[NodeId],
     ) -> Self {
         let token = Uid(uuid::Uuid::new_v4().to_string());
-        // Without `extended`, agents of all versions leave out the job's variables.
-        let extended = !check.ignores_job_variables;
-        let round = Round::Listen { token: token.clone(), job: check.job, extended };
+        let with_job_variables = !check.ignores_job_variables;
+        let round = Round::Listen { token: token.clone(), job: check.job, with_job_variables };
         let mut replies = FuturesUnordered::new();
         for node in nodes {
             replies.push(ask::<Listening>(check, *node, round.clone(), NCCL_TIMEOUT));
@@ -115,8 +114,7 @@ impl<'a> Ring<'a> {
         notes
     }
 
-    /// Groups the nodes that have usable GPUs by their version of NCCL, largest group first. Agents
-    /// of 0.2 form a group of their own.
+    /// Groups the nodes that have usable GPUs by their version of NCCL, largest group first.
     pub(super) fn nccl_groups(&self) -> Vec<Vec<NodeId>> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for node in &self.nodes {
@@ -184,7 +182,7 @@ impl<'a> Ring<'a> {
                 id: listeners[0].nccl_id.clone(),
                 first_rank: gpus_before(position),
                 ranks: gpus_before(listeners.len()),
-                repeat: listeners[0].nccl_version.is_some(),
+                repeat: true,
             }),
         };
         (0..listeners.len()).map(plan).collect()
@@ -222,8 +220,7 @@ impl<'a> Ring<'a> {
                 self.excuse = Some(format!("NCCL rejects the nodes' settings ({name}: {reason})"));
             }
             None => {
-                self.excuse =
-                    Some(format!("the agent of {name} does not answer, or is older than 0.2"));
+                self.excuse = Some(format!("the agent of {name} does not answer"));
             }
         }
         None

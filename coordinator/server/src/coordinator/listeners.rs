@@ -11,7 +11,6 @@ use muster_folders::{Arrivals, FolderSource, Store as FolderStore};
 use muster_gateway::{GatewayService, Parts as GatewayParts};
 use muster_proto::v1::agents_server::AgentsServer;
 use muster_proto::v1::blobs_server::BlobsServer;
-use muster_proto::v1::folder_parts_server::FolderPartsServer;
 use muster_proto::v1::folders_server::FoldersServer;
 use muster_proto::v1::gateways_server::GatewaysServer;
 use muster_proto::v1::members_server::MembersServer;
@@ -129,7 +128,6 @@ impl Coordinator {
             ..BlobService::default()
         };
 
-        let parts = FolderPartsServer::new(blobs.clone()).max_decoding_message_size(limit);
         let models = ModelsApi::new(rest.context.clone(), folders.clone(), evictor.clone());
         let models = ModelsServer::new(models);
         let folders = FoldersServer::new(FoldersApi::new(native.clone(), folders, evictor));
@@ -150,7 +148,6 @@ impl Coordinator {
             .add_service(folders)
             .add_service(models)
             .add_service(BlobsServer::new(blobs).max_decoding_message_size(limit))
-            .add_service(parts)
             .add_service(agents)
             .add_service(peers)
             .add_service(GatewaysServer::new(GatewayService(Arc::clone(&gateway))))

@@ -134,8 +134,7 @@ pub(crate) async fn upload(
         (same, kept, state.node(**node).is_some_and(takes_copies), answer.spare_bytes)
     });
     let Some((&node, _)) = best else {
-        let message = "data sets are stored on nodes, and no node of version 0.5 or later answers; \
-                       see `muster nodes`";
+        let message = "data sets are stored on nodes, and no node answers; see `muster nodes`";
         return Err(refused(message.to_owned()));
     };
 

@@ -108,7 +108,7 @@ pub(crate) async fn clean_all(
     for (id, node) in state.tables().nodes.iter() {
         let cleaned = match answers.remove(id) {
             Some(answer::What::Inventory(inventory)) => {
-                inventory.cleaned.unwrap_or_else(|| failed("its agent is older than version 0.7"))
+                inventory.cleaned.unwrap_or_else(|| failed("its agent has not cleaned anything"))
             }
             _ if node.phase.is_ready() => failed("its agent has not answered"),
             _ => failed("it is unreachable"),

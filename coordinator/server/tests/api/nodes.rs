@@ -7,17 +7,24 @@ use muster_client::api::change_request::Change;
 use muster_client::api::watch_event::Type;
 use muster_client::{SESSION_PROTOCOL, api};
 use muster_model::ErrorCode;
+use muster_model::Release;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Code;
 
 use crate::fixture::{Server, User, hello};
 
 #[test]
-fn an_agent_of_an_older_version_is_welcome_and_one_of_another_protocol_is_refused() {
+fn an_agent_of_the_previous_release_is_welcome_and_an_older_or_foreign_one_is_refused() {
     let server = Server::start();
-    let older = api::Hello { version: "0.0.9".into(), ..hello("older") };
-    assert!(server.open_session(older).is_ok());
-    assert!(server.owner.object("node", "older").is_some());
+    let previous = api::Hello { version: format!("{}.0", Release::PREVIOUS), ..hello("previous") };
+    assert!(server.open_session(previous).is_ok());
+    assert!(server.owner.object("node", "previous").is_some());
+
+    let version = format!("0.{}.0", Release::PREVIOUS.minor - 1);
+    let refused = server.open_session(api::Hello { version, ..hello("older") }).err().unwrap();
+    assert_eq!(refused.metadata().get("muster-code").unwrap(), "M2013");
+    assert!(refused.message().contains(&format!("to {} first", Release::PREVIOUS)), "{refused:?}");
+    assert_eq!(server.owner.object("node", "older"), None);
 
     let newer = api::Hello { protocol: SESSION_PROTOCOL + 1, ..hello("newer") };
     let refused = server.open_session(newer).err().expect("nobody would understand it");

@@ -54,6 +54,6 @@ impl AgentCalls {
     pub fn accept_answer(&self, answer: wire::Answer) {
         let outputs = stream::iter(answer.what.map(|what| Ok(CallOutput::Answer(what))));
         // The caller may have timed out.
-        let _ = self.connect(answer.number, |_| outputs.boxed());
+        let _ = self.connect(answer.number, outputs.boxed());
     }
 }

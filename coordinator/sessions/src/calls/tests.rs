@@ -15,7 +15,8 @@ fn cluster() -> (Arc<AgentCalls>, [Session; 2]) {
 /// The id of the only call that a session was told about.
 fn announced(session: &Session) -> u64 {
     match &session.take_now().calls[..] {
-        [CallOrder::Open { id, .. } | CallOrder::Ask(wire::Question { number: id, .. })] => *id,
+        [ToAgent::Call(call)] => call.id,
+        [ToAgent::Question(question)] => question.number,
         other => panic!("expected one call: {other:?}"),
     }
 }
@@ -23,7 +24,7 @@ fn announced(session: &Session) -> u64 {
 /// Responds to the announced call with these messages, and leaves the stream open.
 fn respond(calls: &AgentCalls, session: &Session, bodies: Vec<call_output::Body>) -> CallInputs {
     let bodies = stream::iter(bodies).chain(stream::pending());
-    calls.connect(announced(session), |_| decode(bodies)).unwrap()
+    calls.connect(announced(session), decode(bodies)).unwrap()
 }
 
 fn lines() -> Vec<wire::LogLine> {
@@ -76,7 +77,6 @@ async fn dropping_a_reader_cancels_its_call() {
     assert!(inputs.next().now_or_never().is_none(), "the call is open");
     drop(reader);
     assert_eq!(inputs.next().await, None);
-    assert!(matches!(&session.take_now().calls[..], [CallOrder::Close { .. }]));
     assert_eq!(calls.download_count(), 0);
 }
 

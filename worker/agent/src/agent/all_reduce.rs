@@ -73,8 +73,6 @@ pub(super) struct Active {
     process: Process,
     /// `None` once the second round has started.
     channel: Option<Channel>,
-    /// As in [`Round::Listen`].
-    extended: bool,
 }
 
 /// The GPUs that take part in an all-reduce.
@@ -107,8 +105,8 @@ impl AllReduces {
         let spawner = tasks.clone();
         tasks.spawn(ALL_REDUCE, async move {
             match round {
-                Round::Listen { token, job, extended } => {
-                    let mut reply = self.listen(&token, job, extended, &spawner).await;
+                Round::Listen { token, job, with_job_variables } => {
+                    let mut reply = self.listen(&token, job, with_job_variables, &spawner).await;
                     if job.is_none()
                         && let Ok(reply) = &reply
                     {
@@ -117,14 +115,14 @@ impl AllReduces {
                     if let Ok(Reply::Ok(listening @ Listening { gpus: 1.., .. })) = &mut reply {
                         self.name_network(&token, listening).await;
                     }
-                    send(encode(reply, extended)).await;
+                    send(encode(reply)).await;
                     tokio::time::sleep(PLAN_TIMEOUT).await;
                     self.active.lock().retain(|key, run| *key != token || run.channel.is_none());
                 }
                 Round::Run(plan) => send(self.run(&plan).await).await,
                 Round::Cancel { token } => {
                     self.stop(&token).await;
-                    send(encode(Ok(Reply::Ok(())), true)).await;
+                    send(encode(Ok(Reply::Ok(())))).await;
                 }
             }
             Ok::<(), Infallible>(())
@@ -135,19 +133,14 @@ impl AllReduces {
         &self,
         token: &Uid,
         job: Option<JobId>,
-        extended: bool,
+        with_job_variables: bool,
         tasks: &Tasks,
     ) -> Result<Reply<Listening>, Error> {
-        let mut settings = job.map(|job| JobSettings::read(&*self.runtime, job));
-        if !extended {
-            // A leader of 0.2 asks before the job's replicas are prepared. A newer one asks this
-            // way to repeat a check without the job's variables.
-            settings.take_if(|settings| settings.gpus.is_empty());
-        }
+        let settings = job.map(|job| JobSettings::read(&*self.runtime, job));
         let mut selection = self.select_gpus(job, settings.as_ref());
         let mut settings = settings.unwrap_or_default();
         let is_own = |name: &str, value: &str| value_of(&self.variables, name) == Some(value);
-        settings.variables.retain(|(name, value)| extended && !is_own(name, value));
+        settings.variables.retain(|(name, value)| with_job_variables && !is_own(name, value));
 
         let mut job_failure = None;
         loop {
@@ -170,7 +163,7 @@ impl AllReduces {
                     if let Some(reason) = job_failure {
                         return Ok(Reply::WrongSums(reason));
                     }
-                    let active = Active { process, channel: Some(channel), extended };
+                    let active = Active { process, channel: Some(channel) };
                     self.active.lock().insert(token.clone(), active);
                     return Ok(Reply::Ok(listening));
                 }
@@ -179,7 +172,7 @@ impl AllReduces {
         }
     }
 
-    /// Adds NCCL's network to the node's note, which leaders of all versions show.
+    /// Adds NCCL's network to the node's note.
     async fn name_network(&self, token: &Uid, listening: &mut Listening) {
         let network = self.active.lock().get(token).map(|active| active.process.network.clone());
         if let Some(network) = network
@@ -320,11 +313,8 @@ impl AllReduces {
     }
 
     async fn run(&self, plan: &Plan) -> String {
-        let waiting = (self.active.lock().get_mut(&plan.token))
-            .and_then(|active| Some((active.channel.take()?, active.extended)));
-        let Some((mut channel, extended)) = waiting else {
-            return encode::<u64>(Err(Error::UnknownRound), false);
-        };
+        let waiting = self.active.lock().get_mut(&plan.token).and_then(|run| run.channel.take());
+        let Some(mut channel) = waiting else { return encode::<u64>(Err(Error::UnknownRound)) };
         let reply = channel.ask::<u64>(json!(plan), plan.limit()).await;
         if matches!(reply, Ok(Reply::Ok(_))) {
             self.stop(&plan.token).await;
@@ -332,7 +322,7 @@ impl AllReduces {
             // The leader should hear of the cause before the other nodes report its effects.
             self.active.lock().remove(&plan.token);
         }
-        encode(reply, extended)
+        encode(reply)
     }
 
     /// Ends a process, and waits until it has released its GPUs.
@@ -344,33 +334,6 @@ impl AllReduces {
     }
 }
 
-/// Encodes a reply. A leader of 0.2 gets every failure as [`Reply::Err`].
-fn encode<T: Serialize>(reply: Result<Reply<T>, Error>, extended: bool) -> String {
-    let reply =
-        match reply {
-            Ok(
-                Reply::FaultyGpu(reason) | Reply::WrongSums(reason) | Reply::Misconfigured(reason),
-            ) if !extended => Reply::Err(reason),
-            Ok(reply) => reply,
-            Err(error) => Reply::Err(error.to_string()),
-        };
-    json!(reply).to_string()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_leader_of_0_2_is_understood_and_reads_every_reply_as_a_result() {
-        let round = serde_json::from_str(r#"{"Listen": {"token": "t", "job": null}}"#);
-        assert!(matches!(round, Ok(Round::Listen { extended: false, .. })));
-        let read = |reply: Reply<u64>| {
-            serde_json::from_str::<Result<u64, String>>(&encode(Ok(reply), false)).unwrap()
-        };
-        assert_eq!(read(Reply::Ok(7)), Ok(7));
-        for failure in [Reply::Err, Reply::FaultyGpu, Reply::WrongSums, Reply::Misconfigured] {
-            assert_eq!(read(failure("reason".into())), Err("reason".into()));
-        }
-    }
+fn encode<T: Serialize>(reply: Result<Reply<T>, Error>) -> String {
+    json!(reply.unwrap_or_else(|error| Reply::Err(error.to_string()))).to_string()
 }

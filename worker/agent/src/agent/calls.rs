@@ -1,13 +1,11 @@
 //! Calls from the coordinator: logs, files, programs and ports. Each is served by a task and a
 //! stream of its own.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use muster_proto::legacy::{self, Payload};
 use muster_proto::v1 as wire;
 use muster_proto::v1::call::Kind;
 use muster_proto::v1::call_input::Body as Input;
@@ -33,17 +31,6 @@ const CALL: TaskKind = TaskKind { name: "call", on_stop: OnStop::Abort, on_end: 
 /// The messages from a caller. The call is over when this stream ends.
 pub(super) type Inputs = Pin<Box<dyn Stream<Item = Result<Input, Status>> + Send>>;
 
-/// The RPC that carries a call. The response must use the RPC that matches the coordinator's
-/// request.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Rpc {
-    ServeCall,
-    /// For a coordinator of 0.1 or 0.2.
-    SendLog,
-    /// For a coordinator of 0.1 or 0.2.
-    Exec,
-}
-
 /// Serves calls.
 pub(super) struct Calls {
     runtime: Arc<dyn Runtime>,
@@ -53,14 +40,12 @@ pub(super) struct Calls {
     tunnels: Tunnels,
     tasks: Tasks,
     /// The logs and files that are being sent. Dropping a sender cancels its call.
-    uploads: BTreeMap<u64, oneshot::Sender<Infallible>>,
+    uploads: Vec<oneshot::Sender<Infallible>>,
 }
 
 /// Opens the stream of one call.
 pub(super) struct Responder {
     id: u64,
-    rpc: Rpc,
-    payload: Payload,
     client: Client,
 }
 
@@ -73,13 +58,12 @@ impl Calls {
         tunnels: Tunnels,
         tasks: Tasks,
     ) -> Self {
-        Self { runtime, steps, data_sets, link, tunnels, tasks, uploads: BTreeMap::new() }
+        Self { runtime, steps, data_sets, link, tunnels, tasks, uploads: Vec::new() }
     }
 
     /// Starts to serve a call.
-    pub(super) fn open(&mut self, call: wire::Call, rpc: Rpc) {
-        let payload = call.kind.as_ref().map_or(Payload::Native, Payload::of);
-        let responder = Responder { id: call.id, rpc, payload, client: self.link.client() };
+    pub(super) fn open(&mut self, call: wire::Call) {
+        let responder = Responder { id: call.id, client: self.link.client() };
         let runtime = Arc::clone(&self.runtime);
         match call.kind {
             Some(Kind::Log(log)) => {
@@ -119,11 +103,6 @@ impl Calls {
         }
     }
 
-    /// Cancels the upload of a log or of files after its reader has gone.
-    pub(super) fn close(&mut self, id: u64) {
-        self.uploads.remove(&id);
-    }
-
     /// Cancels all uploads when the session ends. Exec and port calls continue.
     pub(super) fn close_uploads(&mut self) {
         self.uploads.clear();
@@ -134,9 +113,9 @@ impl Calls {
     where
         F: Future<Output = io::Result<()>> + Send + 'static,
     {
-        self.uploads.retain(|_, cancel| !cancel.is_closed());
+        self.uploads.retain(|cancel| !cancel.is_closed());
         let (cancel, cancelled) = oneshot::channel();
-        self.uploads.insert(responder.id, cancel);
+        self.uploads.push(cancel);
         let (sender, outputs) = mpsc::channel(CHANNEL_CAPACITY);
         let producing = produce(sender.clone());
         let sending = async move {
@@ -177,34 +156,13 @@ impl Responder {
         self,
         outputs: impl Stream<Item = Output> + Send + 'static,
     ) -> Pin<Box<dyn Future<Output = Result<Inputs, Status>> + Send>> {
-        let Self { id, rpc, payload, mut client } = self;
+        let Self { id, mut client } = self;
         let outputs = tokio_stream::once(Output::Call(id)).chain(outputs);
         Box::pin(async move {
-            let inputs: Inputs = match rpc {
-                Rpc::ServeCall => {
-                    let outputs = outputs.map(|body| wire::CallOutput { body: Some(body) });
-                    let inputs = client.serve_call(outputs).await?.into_inner();
-                    Box::pin(inputs.filter_map(|input| input.map(|input| input.body).transpose()))
-                }
-                Rpc::SendLog => {
-                    client
-                        .send_log(
-                            outputs.filter_map(move |body| legacy::encode_log_upload(id, body)),
-                        )
-                        .await?;
-                    Box::pin(tokio_stream::empty())
-                }
-                Rpc::Exec => {
-                    let inputs = client
-                        .exec(outputs.filter_map(legacy::encode_exec_output))
-                        .await?
-                        .into_inner();
-                    let decode = move |input| legacy::decode_exec_input(payload, input);
-                    Box::pin(inputs.filter_map(move |input| input.map(decode).transpose()))
-                }
-            };
-
-            Ok(inputs)
+            let outputs = outputs.map(|body| wire::CallOutput { body: Some(body) });
+            let inputs = client.serve_call(outputs).await?.into_inner();
+            let bodies = inputs.filter_map(|input| input.map(|input| input.body).transpose());
+            Ok(Box::pin(bodies) as Inputs)
         })
     }
 }

@@ -16,7 +16,6 @@ use muster_agent_core::{
 };
 use muster_machine::{self as machine, GpuOffer};
 use muster_model::{Fence, Millis, ReplicaId, Topology, Uid};
-use muster_proto::legacy;
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as ToCoordinator;
 use muster_proto::v1::coordinator_message::Body as FromCoordinator;
@@ -30,7 +29,7 @@ use tracing::warn;
 
 use self::faults::Faults;
 use super::all_reduce::AllReduces;
-use super::calls::{Calls, Rpc};
+use super::calls::Calls;
 use super::config::Error as ConfigError;
 use super::convert;
 use super::enrol;
@@ -124,8 +123,6 @@ pub struct Agent {
     /// Notified each time a coordinator has accepted a session.
     connected: Arc<Notify>,
     shutdown: shutdown::Shutdown,
-    /// Whether the coordinator of this session supports step outputs.
-    accepts_outputs: bool,
     /// The chunks received so far of an incomplete batch of orders.
     pending_orders: wire::Orders,
     data: PathBuf,
@@ -294,15 +291,8 @@ impl Agent {
             LinkEvent::Message(message) => match message.body {
                 Some(FromCoordinator::Welcome(welcome)) => self.handle_welcome(welcome).await,
                 Some(FromCoordinator::Orders(orders)) => self.handle_orders(orders).await,
-                Some(FromCoordinator::Call(call)) => self.calls.open(call, Rpc::ServeCall),
-                Some(FromCoordinator::LogOpen(open)) => {
-                    self.calls.open(legacy::decode_log_open(open), Rpc::SendLog);
-                }
-                Some(FromCoordinator::ExecConnect(connect)) => {
-                    self.calls.open(legacy::decode_exec_connect(connect), Rpc::Exec);
-                }
+                Some(FromCoordinator::Call(call)) => self.calls.open(call),
                 Some(FromCoordinator::Question(question)) => self.answer(question),
-                Some(FromCoordinator::LogClose(close)) => self.calls.close(close.stream),
                 Some(FromCoordinator::Members(members)) => {
                     self.handle_members(members.addresses).await
                 }
@@ -450,12 +440,9 @@ impl Agent {
     async fn handle_welcome(&mut self, welcome: wire::Welcome) {
         let lease = Duration::from_millis(welcome.lease_ms.max(100));
         self.is_welcomed = true;
-        self.accepts_outputs = welcome.accepts_outputs;
-        // A coordinator that does not acknowledge heartbeats does not support self-fencing either.
-        let promise = if welcome.answers { self.promise } else { FencingPromise::Nothing };
         if let Some((_, sent)) = self.session {
-            self.lease_tracker().open_session(lease.into(), promise, sent, since_boot());
-            if let Err(error) = self.identity.set_promise(promise) {
+            self.lease_tracker().open_session(lease.into(), self.promise, sent, since_boot());
+            if let Err(error) = self.identity.set_promise(self.promise) {
                 warn!(%error, "the self-fencing timeout could not be stored");
             }
             self.connected.notify_one();
@@ -529,13 +516,6 @@ impl Agent {
                     reports.extend(self.faults.warning((id, fence), &observation));
                     let report = self.faults.report((id, fence), &observation);
                     reports.extend(convert::with_pins(report, self.runtime.directory(id, fence)));
-                }
-                Action::Update(id, fence, Update::Outputs(outputs)) if !self.accepts_outputs => {
-                    reports.push(convert::update(
-                        id,
-                        fence,
-                        Update::Metrics(outputs.into_metrics()),
-                    ));
                 }
                 Action::Update(id, fence, Update::Serving(true)) => {
                     reports.push(convert::serving(id, fence, &self.runtime.launches(id.job)));

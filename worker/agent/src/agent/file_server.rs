@@ -21,7 +21,7 @@ use muster_trust::Credentials;
 use tokio::sync::{Notify, mpsc};
 
 use super::caches::NodeCaches;
-use super::calls::{Calls, Rpc};
+use super::calls::Calls;
 use super::daemon::Error;
 use super::data_sets::DataSets;
 use super::identity::Identity;
@@ -128,9 +128,8 @@ impl FileServer {
             FromCoordinator::Call(mut call) => {
                 // A call without a kind is refused.
                 call.kind = call.kind.filter(only_reads);
-                self.calls.open(call, Rpc::ServeCall);
+                self.calls.open(call);
             }
-            FromCoordinator::LogClose(close) => self.calls.close(close.stream),
             FromCoordinator::Question(question) => {
                 let answer = wire::Answer { number: question.number, what: None };
                 return Some(ToCoordinator::Answer(answer));

@@ -207,7 +207,7 @@ fn other_folder(
     let (tmp, kept_name) =
         if has_var_tmp { (VAR_TMP_PATH, &*var_tmp) } else { (TMP_PATH, &*query.short_name) };
     let is_in_tmp = path.starts_with(tmp);
-    if wanted.written || !(is_in_tmp || (directory == Path::new("/") && !call.is_private)) {
+    if !(is_in_tmp || (directory == Path::new("/") && !call.is_private)) {
         return Ok(None);
     }
 

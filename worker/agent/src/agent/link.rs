@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_model::Millis;
+use muster_model::Release;
 use muster_proto::v1 as wire;
 use muster_proto::v1::agents_client::AgentsClient;
 use muster_proto::v1::trust_client::TrustClient;
@@ -261,6 +262,11 @@ impl Link {
         let result = loop {
             match inbound.message().await {
                 Ok(Some(message)) => {
+                    if let Some(wire::coordinator_message::Body::Welcome(welcome)) = &message.body
+                        && let Err(error) = Release::check_peer("the coordinator", &welcome.version)
+                    {
+                        break Err(refused(Status::failed_precondition(error.to_string())));
+                    }
                     if !welcomed {
                         info!("session with the coordinator opened");
                         welcomed = true;

@@ -144,12 +144,7 @@ impl StepInputs {
         let reply = tokio::time::timeout(UNREACHABLE_TIMEOUT, async {
             self.link.client().locate_inputs(request).await
         });
-        match reply.await.map_err(|_| Status::deadline_exceeded("no reply"))? {
-            Ok(reply) => Ok(reply.into_inner()),
-            // A coordinator of version 0.3 copies nothing.
-            Err(status) if status.code() == Code::Unimplemented => Ok(Default::default()),
-            Err(status) => Err(status),
-        }
+        Ok(reply.await.map_err(|_| Status::deadline_exceeded("no reply"))??.into_inner())
     }
 
     fn sync_in_background(&self, copies: &BTreeMap<String, InputCopy>) {

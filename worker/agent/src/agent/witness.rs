@@ -9,8 +9,6 @@ use muster_blobs::BlobService;
 use muster_proto::MAX_MESSAGE_BYTES;
 use muster_proto::v1 as wire;
 use muster_proto::v1::blobs_server::BlobsServer;
-use muster_proto::v1::folder_parts_server::FolderPartsServer;
-use muster_proto::v1::image_parts_server::ImagePartsServer;
 use muster_proto::v1::witness_server::{Witness, WitnessServer};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
@@ -129,14 +127,7 @@ impl PeerListener {
                 .max_concurrent_streams(8)
                 .layer(InterceptorLayer::new(check_peer))
                 .add_service(service)
-                .add_service(
-                    BlobsServer::new(blobs.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
-                )
-                .add_service(
-                    FolderPartsServer::new(blobs.clone())
-                        .max_decoding_message_size(MAX_MESSAGE_BYTES),
-                )
-                .add_service(ImagePartsServer::new(blobs))
+                .add_service(BlobsServer::new(blobs).max_decoding_message_size(MAX_MESSAGE_BYTES))
                 .serve_with_incoming(incoming);
             tokio::select! {
                 served = served => served,

@@ -273,8 +273,7 @@ impl Trainers {
         let Some(current) = self.current_training().cloned() else {
             if *is_for_next_round {
                 let why = "this is the job's second training, which would get the checkpoints of \
-                    the first; on Kubernetes and with a coordinator older than 0.4, give each \
-                    training a job of its own";
+                    the first; on Kubernetes, give each training a job of its own";
                 return Some(Reply::Refused { why: why.into() });
             }
             return selected(CurrentTraining { number: 1, ..CurrentTraining::default() });

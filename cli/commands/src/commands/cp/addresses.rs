@@ -177,19 +177,10 @@ impl Stored<'_> {
     ) -> Result<Copied, Failure> {
         let address = self.text.to_owned();
         let request = api::ReadAddressRequest { namespace: global.namespace.clone(), address };
-        let pieces = match connect(global)?.read_address(request).await {
-            Err(error) if error.is_unimplemented() => {
-                let message = format!(
-                    "{} can be copied only from version 0.5 on; upgrade the coordinator",
-                    self.text
-                );
-                return Err(Failure::usage(message));
-            }
-            pieces => pieces?,
-        };
+        let pieces = connect(global)?.read_address(request).await?;
 
         let pieces = data_of(pieces, |piece| piece.data.into());
-        Ok(archives::unpack_pieces(pieces, staging, u64::MAX, counter).await??)
+        Ok(archives::unpack_pieces(pieces, staging, counter).await??)
     }
 
     /// Uses the credentials in the variables of this shell.

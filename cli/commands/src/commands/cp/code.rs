@@ -64,9 +64,7 @@ async fn download_to_staging(
     let staging = StagingDirectory::new(to)?;
     let counter = Counter::default();
     let unpacking = async {
-        Ok::<_, Failure>(
-            archives::unpack_pieces(pieces, staging.path(), u64::MAX, &counter).await??,
-        )
+        Ok::<_, Failure>(archives::unpack_pieces(pieces, staging.path(), &counter).await??)
     };
     let copied = counter.show_during(&format!("copying to {}", to.display()), unpacking).await?;
     Ok((staging, copied))

@@ -10,15 +10,6 @@ use super::Copied;
 
 /// Unpacks a whole archive into an empty directory.
 pub(super) fn unpack(input: impl Read, directory: &Path) -> io::Result<Copied> {
-    unpack_up_to(input, directory, u64::MAX)
-}
-
-/// Like [`unpack`], but fails if the files exceed `max_bytes`.
-pub(super) fn unpack_up_to(
-    input: impl Read,
-    directory: &Path,
-    max_bytes: u64,
-) -> io::Result<Copied> {
     let mut archive = tar::Archive::new(input);
     let mut copied = Copied::default();
     for entry in archive.entries()? {
@@ -26,10 +17,6 @@ pub(super) fn unpack_up_to(
         let kind = entry.header().entry_type();
         if kind.is_fifo() || kind.is_character_special() || kind.is_block_special() {
             continue;
-        }
-
-        if entry.size() > max_bytes - copied.bytes {
-            return Err(super::too_large(max_bytes));
         }
 
         let name = entry.path()?.into_owned();

@@ -13,7 +13,7 @@ use muster_model::{ErrorCode, SourceKind};
 use tempfile::TempDir;
 
 use super::Copied;
-use super::archives::{self, Archives};
+use super::archives;
 use super::progress::Counter;
 use crate::exit::Failure;
 use crate::jobs::outputs::{Outputs, failure};
@@ -94,11 +94,7 @@ pub(super) async fn download_outputs(
     files_in_place: FilesInPlace,
 ) -> Result<(Option<Copied>, Coverage), Failure> {
     let in_place = (None, Coverage::Complete);
-    let Some(mut outputs) = Outputs::find(client, job, "").await? else {
-        let Some(archives) = Archives::of(client, job).await? else { return Ok(in_place) };
-        let files = archives.fetch(&directory(to)?, u64::MAX).await?;
-        return Ok((Some(Copied { files, bytes: 0 }), Coverage::Complete));
-    };
+    let mut outputs = Outputs::find(client, job, "").await?;
     if files_in_place == FilesInPlace::Copied {
         outputs.nodes = outputs.nodes.with_files_in_place();
     }
@@ -159,16 +155,12 @@ pub(super) async fn download_path(
     to: &Path,
 ) -> Result<Copied, Failure> {
     let outputs = Outputs::find(client, job, replica).await?;
-    let Some(outputs) = outputs.filter(|outputs| !outputs.nodes.nodes.is_empty()) else {
+    if outputs.nodes.nodes.is_empty() {
         let counter = Counter::default();
         let path = super::as_text(path.as_os_str())?;
         let copy = archives::download(client, job, replica, path, to, &counter);
-        let copied = counter.show_during(&format!("copying to {}", to.display()), copy).await?;
-        if replica.is_empty() && copied.files > 1 {
-            warn_of_one_node(client, job).await?;
-        }
-        return Ok(copied);
-    };
+        return counter.show_during(&format!("copying to {}", to.display()), copy).await;
+    }
 
     let mut listing = match outputs.nodes.list_path(path).await {
         Err(error @ outputs::Error::NotFound(_))
@@ -271,13 +263,7 @@ pub(super) async fn download_claim(
     let kind = SourceKind::PersistentVolumeClaim.resource().to_owned();
     let namespace = namespace.to_owned();
     let mut claim = api::Ref { kind, namespace, name: name.to_owned(), ..api::Ref::default() };
-    let Some(Outputs { mut nodes, .. }) = Outputs::find(client, &claim, "").await? else {
-        return Err(Failure::usage(format!(
-            "a claim can be copied only if the coordinator and its nodes have version 0.5; until \
-             then, mount it in a notebook with `--volume {name}:/data`, and run `muster cp \
-             NOTEBOOK:/data .`"
-        )));
-    };
+    let Outputs { mut nodes, .. } = Outputs::find(client, &claim, "").await?;
 
     claim.name = format!("claim {name}");
     let lost = std::mem::take(&mut nodes.removed_nodes);
@@ -302,17 +288,6 @@ pub(super) async fn download_claim(
         ));
     }
     Ok(Copied { files: downloaded.files, bytes: downloaded.bytes })
-}
-
-async fn warn_of_one_node(client: &Client, job: &api::Ref) -> Result<(), Failure> {
-    if Archives::of(client, job).await?.is_some_and(|archives| archives.has_several_nodes()) {
-        print_message(format!(
-            "warning: only the first node of {0} was read, because a part of the cluster is older \
-             than 0.5; `muster cp job://{0} DIRECTORY` reads all of them",
-            job.name
-        ));
-    }
-    Ok(())
 }
 
 /// Downloads a listing. If anything is missing, this copies the rest and then fails.

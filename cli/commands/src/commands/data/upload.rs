@@ -30,7 +30,7 @@ pub(super) async fn check_room(
     pieces.send(question).await.map_err(refused)?;
     drop(pieces);
 
-    // A coordinator of 0.5 does not know the question, and the upload reports any other failure.
+    // The upload reports any other failure.
     let reply = async { client.send_data_set(receiver).await?.next().await };
     match reply.await {
         Ok(Some(api::DataSetUploadReply { step: Some(Step::NoRoom(reason)) })) => {

@@ -167,11 +167,6 @@ async fn select(client: &Client, requests: &[api::ListRequest]) -> Result<Vec<Se
     let mut selected = Vec::new();
     for request in requests {
         let reply = client.list(request.clone()).await?;
-        if reply.omitted.is_none() {
-            let message =
-                "the coordinator is older than 0.3 and would ignore the filters; delete by name";
-            return Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message));
-        }
         // Built-in objects cannot be deleted.
         selected.extend(Selected::all(reply).filter(|it| !it.object.uid.starts_with("shipped-")));
     }

@@ -31,13 +31,13 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
         let message = format!("{name} is running; stop it with `muster suspend {name}` first");
         return Err(Failure::refused(ErrorCode::CONFLICT, message));
     }
-    let found = Outputs::find(&client, &job, "").await?;
-    let Some(Outputs { nodes, .. }) = found.filter(|found| found.nodes.has_copies) else {
+    let Outputs { nodes, .. } = Outputs::find(&client, &job, "").await?;
+    if !nodes.has_copies {
         return Err(Failure::usage(format!(
             "{name} has no private workspace whose files its nodes can list; delete the path in \
              the directory in which it ran"
         )));
-    };
+    }
 
     // Nothing is deleted unless all nodes answer for all paths.
     let failed = |error| outputs::failure(&job, error);

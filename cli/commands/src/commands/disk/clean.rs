@@ -14,13 +14,7 @@ use crate::output::{Spinner, line, print_message, print_value};
 
 pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
-    let machines = match Spinner::show_during("cleaning", client.clean_caches()).await {
-        Err(error) if error.is_unimplemented() => {
-            let message = "this coordinator cannot clean the caches; upgrade it to 0.7";
-            return Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message));
-        }
-        machines => machines?,
-    };
+    let machines = Spinner::show_during("cleaning", client.clean_caches()).await?;
 
     let is_text = !matches!(format, Format::Json | Format::Yaml);
     let mut items = Vec::new();

@@ -223,7 +223,7 @@ async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Pruned, 
 
 /// Returns `None` only if it is certain that the nodes have no files that the run wrote.
 async fn check_outputs(client: &Client, job: &api::Ref) -> Option<Outcome> {
-    let Ok(Some(outputs)) = Outputs::find(client, job, "").await else {
+    let Ok(outputs) = Outputs::find(client, job, "").await else {
         return Some(Outcome::MayHaveOutputs);
     };
     let listing = outputs.list(job).await?;

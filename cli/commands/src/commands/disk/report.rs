@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_client::api;
 use muster_disk::human_size;
-use muster_model::data::{DataKind, KEPT_DATA_SETS};
+use muster_model::data::DataKind;
 use serde_json::{Value, json};
 
 use crate::args::Format;
@@ -243,13 +243,8 @@ fn to_json(listing: &api::ListDataReply) -> Value {
         let size: u64 = present.filter_map(|item| item.bytes).sum();
         let (caches, others): (Vec<&api::DataItem>, Vec<&api::DataItem>) =
             items.into_iter().partition(|item| data::kind(item) == Some(DataKind::Cache));
-        let mut caches: BTreeMap<&str, Option<u64>> =
+        let caches: BTreeMap<&str, Option<u64>> =
             caches.iter().map(|item| (&*item.label, item.bytes)).collect();
-        // Scripts of 0.5 read the sum of the data sets here.
-        let data_sets = others.iter().filter(|item| data::kind(item) == Some(DataKind::DataSet));
-        if let Some(bytes) = data_sets.filter_map(|item| item.bytes).reduce(u64::saturating_add) {
-            caches.insert(KEPT_DATA_SETS, Some(bytes));
-        }
         let caches = caches.iter().map(|(name, size)| json!({"name": name, "size": size}));
         let held = node.and_then(|node| node.held_jobs.as_ref());
         json!({

@@ -53,8 +53,6 @@ impl OnlyCopies {
                     ..Self::default()
                 }
             }
-            // A coordinator of an older version keeps no records.
-            Err(error) if error.is_unimplemented() => Self::default(),
             Err(error) => {
                 print_message(format!("warning: the data on the nodes is unknown: {error}"));
                 Self::default()

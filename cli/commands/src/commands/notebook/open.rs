@@ -97,11 +97,6 @@ pub(super) async fn print_url(
     let name = &args.name;
     let access = Access::request(global, client, name).await?;
     let token = &access.link.token;
-    if token.is_empty() {
-        let message =
-            "this member of the coordinator is older than 0.4, and has no URLs for editors";
-        return Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message));
-    }
 
     // Unlike browsers, other programs may not resolve the notebook's own name below `localhost`.
     let server = format!("http://127.0.0.1:{}{}/", access.port, path(&global.namespace, name));

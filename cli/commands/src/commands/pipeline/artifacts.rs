@@ -69,7 +69,6 @@ pub(super) async fn list(global: &Global, args: &PipelineArtifacts) -> Result<Ex
     let artifacts = lineage.artifacts();
     let places = match client.locate_artifacts(&global.namespace, &args.run).await {
         Ok(places) => places,
-        // A coordinator of version 0.3 does not know the call.
         Err(error) => {
             print_message(format!("the nodes of the artifacts are not known: {error}"));
             api::LocateArtifactsReply::default()

@@ -164,13 +164,7 @@ async fn add_steps(client: &Client, global: &Global, runs: &mut [Summary]) -> Re
         name: run.run.clone(),
     });
     let request = api::CompareRunsRequest { runs: names.collect(), ..Default::default() };
-    let compared: Comparison = match client.compare_runs(request).await {
-        Err(error) if error.is_unimplemented() => {
-            print_message("warning: a coordinator before 0.5 compares no inputs and no curves");
-            return Ok(());
-        }
-        reply => decode(&reply?.json)?,
-    };
+    let compared: Comparison = decode(&client.compare_runs(request).await?.json)?;
 
     for row in compared.different.into_iter().chain(compared.equal) {
         for (run, value) in runs.iter_mut().zip(row.values) {

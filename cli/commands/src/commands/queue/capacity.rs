@@ -12,13 +12,7 @@ use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
 pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
-    let models = match connect(global)?.capacity("").await {
-        Err(error) if error.is_unimplemented() => {
-            let message = "the list of GPUs needs a coordinator of version 0.4; upgrade it";
-            return Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message));
-        }
-        reply => reply?.gpu_models,
-    };
+    let models = connect(global)?.capacity("").await?.gpu_models;
     match format {
         Format::Json | Format::Yaml => {
             print_value(&models.iter().map(gpu_value).collect::<Value>(), format)?;

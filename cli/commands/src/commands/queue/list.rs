@@ -16,11 +16,7 @@ use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
 pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
-    let capacity = match client.capacity(&global.namespace).await {
-        // A coordinator before 0.4 shows only the queues.
-        Err(error) if error.is_unimplemented() => api::CapacityReply::default(),
-        reply => reply?,
-    };
+    let capacity = client.capacity(&global.namespace).await?;
     let rows = rows(&client, &global.namespace, &capacity.queues).await?;
     match format {
         Format::Json | Format::Yaml => print_value(&json!(rows), format)?,

@@ -24,10 +24,7 @@ pub(super) struct Catalog {
 
 impl Catalog {
     pub(super) async fn of(client: &Client) -> Result<Self, Failure> {
-        let models =
-            nodes::gpu_models(client).await?.map(|models| models.vendors).ok_or_else(|| {
-                Failure::usage("--gpus MODEL=N needs a coordinator of version 0.4 or later")
-            })?;
+        let models = nodes::gpu_models(client).await?;
         Ok(Self { models, flavors: objects(client, FLAVORS, "").await?, new_flavors: Vec::new() })
     }
 

@@ -215,7 +215,6 @@ pub(super) async fn follow_all(
         } else if let Some(best) = best(&ended["spec"], &status) {
             line(best);
         } else if failed.is_none() {
-            // A coordinator before 0.3 lets such an experiment succeed.
             print_message(format!("{}: no trial has reported the objective", experiment.name));
             exit = ExitCode::from(EXIT_JOB_FAILED);
         }

@@ -41,11 +41,8 @@ pub(crate) async fn with_nodes(
             leave_out_notebook_gpus(&mut known.unnamed_nodes);
         }
     }
-    if !flags.gpu_model.is_empty()
-        && let Some(models) = nodes::gpu_models(client).await?
-    {
-        known.gpu_models = Some(models.vendors);
-        known.matches_gpu_models = models.are_matched_by_coordinator;
+    if !flags.gpu_model.is_empty() {
+        known.gpu_models = Some(nodes::gpu_models(client).await?);
     }
     Ok((nodes, known))
 }

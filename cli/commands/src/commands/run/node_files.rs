@@ -14,7 +14,7 @@ use muster_launch::shell::shell_line;
 use muster_model::{ErrorCode, RunNumber};
 
 use crate::args::Global;
-use crate::commands::cp::{self, Archives};
+use crate::commands::cp;
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::jobs::outputs::{self, Known, Outputs};
@@ -141,24 +141,7 @@ async fn save_to(
     folder: &Path,
     originals: Originals,
 ) -> Result<usize, Failure> {
-    let room = || {
-        // Programs may write secrets.
-        muster_disk::create_private_dir(&history.files_folder())?;
-        io::Result::Ok(
-            MAX_SAVED_BYTES.saturating_sub(muster_disk::bytes_in(&history.files_folder())?),
-        )
-    };
-
-    let Some(outputs) = Outputs::find(client, job, "").await? else {
-        let Some(archives) = Archives::of(client, job).await? else { return Ok(0) };
-        if archives.may_have_moved {
-            let reason = "it has moved, and its earlier nodes are too old to list their files";
-            return Err(io::Error::other(reason).into());
-        }
-        let max_bytes = room()?;
-        return archives.fetch(&cp::directory(folder)?, max_bytes).await;
-    };
-
+    let outputs = Outputs::find(client, job, "").await?;
     let Some(mut listing) = outputs.list(job).await else { return Ok(0) };
     let is_empty = listing.files().next().is_none();
     if is_empty && !outputs.nodes.has_copies {
@@ -177,7 +160,10 @@ async fn save_to(
     if is_empty {
         return Ok(0);
     }
-    fit(&mut listing, room()?, originals)?;
+    // Programs may write secrets.
+    muster_disk::create_private_dir(&history.files_folder())?;
+    let room = MAX_SAVED_BYTES.saturating_sub(muster_disk::bytes_in(&history.files_folder())?);
+    fit(&mut listing, room, originals)?;
 
     let folder = cp::directory(folder)?;
     let earlier = cloneable_original(global, job, &listing, &folder).or(history.last_fetch()?);

@@ -23,7 +23,7 @@ pub(super) async fn files(
     if !run.has_sent_folder() {
         return Ok(outdated);
     }
-    let Some(outputs) = Outputs::find(client, &run.job, "").await? else { return Ok(outdated) };
+    let outputs = Outputs::find(client, &run.job, "").await?;
     let Some(listing) = outputs.list(&run.job).await else { return Ok(outdated) };
     if let Err(error) = listing.require_complete() {
         print_message(format!(

@@ -49,8 +49,6 @@ pub(super) fn with_flags(mut refused: Vec<api::Refused>) -> Vec<api::Refused> {
 
 fn describe(field: &api::FieldProblem) -> String {
     match flag_of(&field.path) {
-        // A coordinator before version 0.3 sends no description.
-        Some(flag) if field.description.is_empty() => format!("{flag}: {}", field.message),
         Some(flag) => format!("{flag}: {}", field.description),
         None => field.message.clone(),
     }

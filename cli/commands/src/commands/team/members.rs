@@ -89,7 +89,7 @@ async fn report_removal(client: &Client, members: &TeamMembers) -> Result<(), Fa
                 departure::report(membership, team);
             }
         }
-        // The coordinator is older than 0.5, or the caller has just removed themselves.
+        // The caller may have just removed themselves.
         Err(error) => {
             print_message(format!("warning: cannot list what has ended and what goes on: {error}"));
             subjects::warn_of_remaining_roles(client, named, team).await;

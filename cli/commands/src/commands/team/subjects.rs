@@ -187,9 +187,6 @@ pub(crate) async fn explain_missing(client: &Client, named: &Subjects) {
         return;
     }
     let Ok(people) = client.people(false).await else { return };
-    // Until every member runs version 0.4, users are only tokens.
-    let tokens = if people.is_empty() { client.list_tokens().await } else { Ok(Vec::new()) };
-    let Ok(tokens) = tokens else { return };
 
     for name in &named.users {
         let can_sign_in = |person: &api::PersonInfo| {
@@ -198,9 +195,7 @@ pub(crate) async fn explain_missing(client: &Client, named: &Subjects) {
                     || person.awaits_provider
                     || !person.issuer.is_empty())
         };
-        if people.iter().any(can_sign_in)
-            || tokens.iter().any(|token| token.id == format!("user-{name}"))
-        {
+        if people.iter().any(can_sign_in) {
             continue;
         }
         let is_other_case = |person: &&api::PersonInfo| {

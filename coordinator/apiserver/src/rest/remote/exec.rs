@@ -292,7 +292,7 @@ async fn relay(
                     stdin_consumed = upto;
                     None
                 }
-                Some(Output::Opened(_) | Output::Stream(_)) => None,
+                Some(Output::Opened(_)) => None,
                 Some(Output::End(end)) => break end.how.unwrap_or(How::Code(0)),
                 None => break How::Gone("the connection with the program broke".into()),
             },

@@ -156,7 +156,6 @@ impl Agent {
             is_welcomed: false,
             connected: Arc::default(),
             shutdown: super::shutdown::Shutdown::default(),
-            accepts_outputs: false,
             pending_orders: wire::Orders::default(),
             promise: config.promise(),
             data: config.data,

@@ -1,4 +1,4 @@
-//! Sends files as a tar archive: claims, artifacts, and what readers older than 0.5 ask for.
+//! Sends files as a tar archive.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write};
@@ -17,26 +17,14 @@ pub(super) fn write(
     wanted: &wire::FilesWanted,
     output: impl Write,
 ) -> io::Result<()> {
-    let copy = if wanted.written { workspace.copy.as_ref() } else { None };
-    let is_everything = copy.is_some() && path == Path::new(".");
-    let selection = workspace.select((!is_everything).then_some(path))?;
+    let selection = workspace.select(Some(path))?;
     if !selection.is_found() {
         return Err(with_path(&workspace.folder.join(path))(rustix::io::Errno::NOENT.into()));
     }
 
     let mut archive = Builder::new(output);
     archive.follow_symlinks(false);
-    if is_everything {
-        archive.append_dir(&wanted.name, &workspace.folder)?;
-    }
     selection.scan(&mut |location, found| {
-        // Of the nodes that have a file since a merge, only one offers it.
-        let is_received =
-            |node: &String| found.version.holder != *node && !found.version.holder.is_empty();
-        if copy.is_some_and(|copy| found.is_sent || is_received(&copy.history.node)) {
-            return Ok(());
-        }
-
         let source = selection.absolute(&location)?;
         let name: PathBuf = Path::new(&wanted.name).iter().chain(&location.shown()).collect();
         let added = match found.version.kind {
@@ -82,10 +70,6 @@ fn append_file(archive: &mut Builder<impl Write>, path: &Path, name: &Path) -> i
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
-    use muster_folders::outputs::CopyRecords;
-
     use super::*;
 
     /// Changes the size of a file as soon as its header is written.
@@ -128,23 +112,5 @@ mod tests {
             let error = received_sizes(size, 10).unwrap_err();
             assert!(error.to_string().contains("shrank"), "{error}");
         }
-    }
-
-    #[test]
-    fn files_next_to_a_copy_are_archived_after_its_list_was_evicted() {
-        let job = tempfile::tempdir().unwrap();
-        let copy = Some(CopyRecords { name: "copy".into(), ..CopyRecords::default() });
-        let workspace = Workspace { folder: job.path().join("copy"), copy, tmp: None };
-        fs::create_dir(&workspace.folder).unwrap();
-        fs::write(job.path().join("model.pt"), "weights").unwrap();
-        let wanted = wire::FilesWanted { name: "out".into(), written: true, ..Default::default() };
-
-        let mut bytes = Vec::new();
-        write(&workspace, Path::new("."), &wanted, &mut bytes).unwrap();
-
-        let mut archive = tar::Archive::new(&bytes[..]);
-        let mut entries = archive.entries().unwrap().map(Result::unwrap);
-        let expected = Path::new("out/parent-folder/model.pt");
-        assert!(entries.any(|entry| entry.path().unwrap() == expected));
     }
 }

@@ -196,9 +196,8 @@ impl Holder for Peer {
 /// Asks a node a question about outputs.
 pub(super) fn ask(copy: Option<RemoteCopy>, question: Question) -> Answer {
     let opening = async move {
-        let copy = copy.ok_or_else(|| {
-            io::Error::other("its agent is unreachable, serves no files, or is older than 0.5")
-        })?;
+        let copy =
+            copy.ok_or_else(|| io::Error::other("its agent is unreachable, or serves no files"))?;
         let chunks = copy.get(question, CONNECT_TIMEOUT);
         let chunks = chunks.await.map_err(io::Error::other)?;
         let failed = |status: Status| io::Error::other(status.message().to_owned());
