@@ -119,6 +119,9 @@ impl Allocation {
         if variable("MUSTER_SLURM").as_deref() == Some("0") {
             return Ok(None);
         }
+        // For a heterogeneous job, `salloc` sets only the variables of each component.
+        let variable =
+            &|name: &str| variable(name).or_else(|| variable(&format!("{name}_HET_GROUP_0")));
         let Some(job) = number(variable, "SLURM_JOB_ID")? else { return Ok(None) };
 
         let step = number::<i64>(variable, "SLURM_STEP_ID")?.and_then(|id| u32::try_from(id).ok());
@@ -190,6 +193,14 @@ mod tests {
             assert_eq!(JobKey::parse(key), Some(allocation.key));
         }
         assert_eq!(["7-1", "07", "+7", ""].map(JobKey::parse), [None; 4]);
+    }
+
+    #[test]
+    fn a_heterogeneous_job_has_the_nodes_of_its_first_component() {
+        let line = "SLURM_JOB_ID=7 SLURM_JOB_NUM_NODES_HET_GROUP_0=2 \
+            SLURM_JOB_NUM_NODES_HET_GROUP_1=1 SLURM_JOB_NODELIST_HET_GROUP_0=n[1-2]";
+        let allocation = read(line).unwrap().unwrap();
+        assert_eq!((allocation.nodes, allocation.node_list.as_str()), (2, "n[1-2]"));
     }
 
     #[test]
