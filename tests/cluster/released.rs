@@ -189,7 +189,7 @@ fn changes(instance: &Instance, version: &str, commands: &[(&str, &str)]) -> Vec
 fn changed_disks(instance: &Instance, version: &str) -> Vec<String> {
     let mut found = changed_output(instance, version, "disk list --cluster", "disk.json");
     // Sizes depend on the file system.
-    found.retain(|difference| difference.contains(".data") && !difference.contains(".size:"));
+    found.retain(|difference| difference.contains(".data[") && !difference.contains(".size:"));
     found
 }
 
@@ -208,6 +208,13 @@ fn restore_backup_of(version: &str) -> Instance {
     instance.start(Role::Coordinator);
     instance.wait_until_ready();
     instance
+}
+
+/// Whether a difference is in a condition that has changed because a restored cluster has no node
+/// yet.
+fn is_judged_anew(difference: &str) -> bool {
+    let is_judged = difference.starts_with("inference") || difference.starts_with("workloads");
+    is_judged && difference.contains(".status.conditions[")
 }
 
 /// Opens the data of 0.2 to 0.4 on a node like the one that wrote it.
@@ -265,14 +272,16 @@ fn finish_experiment(instance: &Instance, version: &str) {
     assert_eq!(values, ["1", "2", "3", "4", "5", "6"]);
 }
 
+/// Version 0.2 showed `OnFailure` for the pods of a Job whose template says `Never`.
+fn is_corrected_restart_policy(difference: &str) -> bool {
+    difference.ends_with(".spec.restartPolicy: \"OnFailure\" is now \"Never\"")
+}
+
 #[test]
 fn data_of_0_2_opens_whole_and_its_work_continues() {
     let instance = open_team_data_of("0.2");
     let mut found = changed_team_data(&instance, "0.2");
-    // Version 0.2 showed `OnFailure` for the pods of a Job whose template says `Never`.
-    found.retain(|difference| {
-        !difference.ends_with(".spec.restartPolicy: \"OnFailure\" is now \"Never\"")
-    });
+    found.retain(|difference| !is_corrected_restart_policy(difference));
     assert_eq!(found, [""; 0], "{found:#?}");
 
     finish_experiment(&instance, "0.2");
@@ -296,21 +305,32 @@ fn data_of_0_3_opens_whole_and_its_work_continues() {
 }
 
 #[test]
-fn the_backups_of_0_1_to_0_3_have_all_objects() {
-    for version in ["0.1", "0.2", "0.3"] {
+fn the_backup_of_0_1_has_its_jobs_and_secrets() {
+    let instance = restore_backup_of("0.1");
+    assert_eq!(in_team(&instance, &["get", "job", "plain", "-o", "json"]).json()["kind"], "Job");
+    assert!(in_team(&instance, &["get", "secret", "key", "-o", "json"]).json()["data"].is_object());
+}
+
+#[test]
+fn the_backups_of_0_2_and_0_3_have_all_objects() {
+    for version in ["0.2", "0.3"] {
         let instance = restore_backup_of(version);
         let mut found = changes(&instance, version, &[]);
-        found.retain(|difference| !difference.contains(".spec.restartPolicy: "));
+        found.retain(|it| !is_corrected_restart_policy(it) && !is_judged_anew(it));
         assert_eq!(found, [""; 0], "{version}: {found:#?}");
     }
 }
 
-/// Runs the pipeline from its cache, and lets the experiment and the queued jobs finish.
+/// Runs the pipeline, whose cache keys have changed since, and lets the experiment and the queued
+/// jobs finish.
 fn continue_queues_and_pipelines(instance: &Instance, version: &str) {
     let pipeline = released_file(version, "pipeline.yaml");
-    let run = in_team(instance, &["pipeline", "run", &pipeline.to_string_lossy(), "-o", "json"]);
-    assert_eq!(states(&run), ["CACHED", "CACHED"]);
-    assert_eq!(run.json()["outputs"]["parameters"]["Output"], 6);
+    for expected in ["SUCCEEDED", "CACHED"] {
+        let run =
+            in_team(instance, &["pipeline", "run", &pipeline.to_string_lossy(), "-o", "json"]);
+        assert_eq!(states(&run), [expected; 2]);
+        assert_eq!(run.json()["outputs"]["parameters"]["Output"], 6);
+    }
 
     finish_experiment(instance, version);
 

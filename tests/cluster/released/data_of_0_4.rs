@@ -87,11 +87,7 @@ fn its_encrypted_backup_has_the_same_objects_people_and_secrets() {
 
     let mut found = changed_objects(&instance, VERSION);
     found.extend(changed_output(&instance, VERSION, "user list --removed", "people.json"));
-    // The restored cluster has no node yet, and its controllers have judged these anew.
-    found.retain(|difference| {
-        let is_judged = difference.starts_with("inference") || difference.starts_with("workloads");
-        !is_judged || !difference.contains(".status.conditions[")
-    });
+    found.retain(|difference| !super::is_judged_anew(difference));
     found.retain(|difference| !is_of_another_place(&instance, difference));
     assert_eq!(found, [""; 0], "{found:#?}");
 }

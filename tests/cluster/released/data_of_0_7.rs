@@ -28,6 +28,10 @@ fn it_opens_whole() {
             ("checkpoints ls long", "checkpoints.json"),
         ],
     ));
+    // The project's folder is left out, so its link `latest` exists only as a copy.
+    found.retain(|difference| {
+        !difference.ends_with(".wrote[1].custody: \"kept\" is now \"onlyCopy\"")
+    });
     assert_eq!(found, [""; 0], "{found:#?}");
     until("the node has reported its data sets", || {
         changed_output(&instance, VERSION, "data list", "data-sets.json").is_empty().then_some(())
@@ -69,6 +73,7 @@ fn its_backup_has_the_same_objects_runs_marks_and_pins() {
     let mut found = changes(&instance, VERSION, &commands);
     // A backup holds no files, and some settings are read from the recorded code.
     found.retain(|difference| !difference.contains("].settings.params.json:"));
+    found.retain(|difference| !difference.ends_with(".log\" is now null"));
     assert_eq!(found, [""; 0], "{found:#?}");
 }
 

@@ -7,8 +7,8 @@ use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
 use muster_model::copies::Durability;
 use muster_model::observation::OtherRuns;
 use muster_model::{
-    Checkpoint, ContainerSpec, EnvSource, JobName, ModelLocation, NodeId, RunPath, SourceKind, Uid,
-    VolumeSource,
+    Checkpoint, ContainerSpec, EnvSource, JobName, ModelLocation, NodeId, Rank, RunPath,
+    SourceKind, Uid, VolumeSource,
 };
 use muster_pipelines::{Artifact, StepFolder, in_bucket};
 use muster_state::{Job, SharedDirectory, State, Training};
@@ -212,7 +212,12 @@ fn first_node(scope: Scope<'_>, job: &Job) -> Option<NodeId> {
     if let Some(training) = job.finished_steps.get(job.gang.main_step()) {
         return training.replicas.first().map(|replica| replica.node);
     }
-    scope.state.replicas_of(job.id).next().map(|(_, replica)| replica.node)
+    let placed = scope.state.replicas_of(job.id).next().map(|(_, replica)| replica.node);
+    // A suspended job has no replicas.
+    placed.or_else(|| {
+        let first = scope.state.holders_of_outputs(job.id)?.nodes.into_iter().next()?;
+        (first.rank == Rank(0)).then_some(first.node)
+    })
 }
 
 fn node_name(scope: Scope<'_>, job: &Job, id: Option<NodeId>) -> Result<String, ModelError> {
