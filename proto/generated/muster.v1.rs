@@ -8273,6 +8273,10 @@ pub struct MeasuredReplica {
     pub usage: ::core::option::Option<Usage>,
     #[prost(message, optional, tag = "3")]
     pub next_restart: ::core::option::Option<NextRestart>,
+    /// A count that changes whenever the replica writes to a file or to its log. Absent if the agent
+    /// does not see the replica's processes, as with Podman and Docker.
+    #[prost(uint64, optional, tag = "4")]
+    pub written: ::core::option::Option<u64>,
 }
 /// Jobs that have been deleted, whose logs can be deleted too.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

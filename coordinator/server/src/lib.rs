@@ -22,6 +22,7 @@ mod gateway;
 mod grpc;
 mod http;
 mod idle;
+mod idle_replicas;
 mod leader;
 mod lighthouses;
 mod metrics;

@@ -56,6 +56,8 @@ const DATA_TASK: TaskKind =
     TaskKind { name: "data", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const RETENTION_TASK: TaskKind =
     TaskKind { name: "retention", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const IDLE_REPLICAS_TASK: TaskKind =
+    TaskKind { name: "idle replicas", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const UTILIZATION_TASK: TaskKind =
     TaskKind { name: "utilization", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const NOTEBOOKS_TASK: TaskKind =
@@ -399,6 +401,8 @@ impl Coordinator {
 
         let expire = retention::expire_jobs_without_outputs(driver.clone(), Arc::clone(calls));
         tasks.spawn(RETENTION_TASK, run_with_driver(expire));
+        let stop_idle = crate::idle_replicas::run(driver.clone(), Arc::clone(calls));
+        tasks.spawn(IDLE_REPLICAS_TASK, run_with_driver(stop_idle));
 
         if let Some(schedule) = self.config.backups.clone() {
             let storage = Storage::open(&schedule.folder).map_err(ConfigError::from)?;

@@ -151,6 +151,7 @@ impl NodeInspector {
                 replica.used,
                 gpus.iter().filter(|gpu| replica.gpus.contains(&gpu.index)),
             )),
+            written: replica.written,
             next_restart: replica
                 .readiness
                 .map(|readiness| next_restart(readiness, replica.standby_memory)),

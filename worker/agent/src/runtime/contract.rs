@@ -257,6 +257,8 @@ pub struct ReplicaUsage {
     pub fence: Fence,
     /// The CPU time and memory used by the replica's processes.
     pub used: ProcessUsage,
+    /// The bytes that its processes have written to files, or `None` if not all of them are seen.
+    pub written: Option<u64>,
     /// The indices of the GPUs allocated to the replica.
     pub gpus: Vec<u32>,
     /// Whether its next start will be warm, once it has a shim.
