@@ -1,11 +1,12 @@
-//! What the owner of a cluster is told before a loss: of a team's files, of their own account, and
+//! What protects the owner of a cluster from a loss: of a team's files, of their own account, and
 //! of a service's settings.
 
 use std::fs;
 use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
-use muster_tests::{Instance, Outcome, has_programs};
+use muster_tests::{Instance, Job, Outcome, Role, has_programs, until};
 use serde_json::json;
 
 fn muster(instance: &Instance, line: &str) -> Outcome {
@@ -60,33 +61,58 @@ fn the_deletion_of_a_team_names_its_files_and_asks_only_a_person() {
 }
 
 #[test]
-fn adding_people_warns_until_their_jobs_cannot_run_as_the_owner() {
-    let instance = Instance::up();
-    let warns = |line: &str| muster(&instance, line).stderr.contains("account require-isolation");
-    let doctor = || {
-        let findings = instance.muster(&["doctor", "-o", "json"]).json();
-        let mut findings = findings.as_array().unwrap().iter();
-        findings.find(|finding| finding["check"] == "isolation").map(|it| it["status"].clone())
-    };
-    assert_eq!(doctor(), None, "nobody else uses the cluster");
-
-    for line in [
-        "user add ada",
-        "token create --user bob --grant editor:default",
-        "team create vision --owner ada",
-        "team add vision bob",
-        "role add editor bob",
-    ] {
-        assert!(warns(line), "{line}");
+fn a_node_without_isolation_takes_other_peoples_jobs_only_if_its_owner_allows_it() {
+    let mut instance = Instance::new();
+    instance.environment.push(("MUSTER_ALLOW_OTHER_USERS".into(), "false".into()));
+    instance.start(Role::Up);
+    instance.wait_until_ready();
+    for (user, grant) in [("me", "admin"), ("member", "editor:default")] {
+        let token = muster(&instance, &format!("token create --user {user} --grant {grant}"));
+        let file = instance.data().join(user);
+        fs::write(&file, token.stdout).unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
     }
-    assert!(!warns("token create --user prometheus --grant viewer"));
-    assert_eq!(doctor(), Some(json!("Warning")));
+    let as_user = |instance: &Instance, user: &str, arguments: &[&str]| {
+        let mut command = instance.command(arguments);
+        Outcome::of(command.env("MUSTER_TOKEN_FILE", instance.data().join(user)).output().unwrap())
+    };
+    for user in ["member", "me"] {
+        let file = Job::shell(&format!("of-{user}"), 0, "exec sleep 1000").write(instance.data());
+        as_user(&instance, user, &["apply", "-f", &file.to_string_lossy()]).ok();
+    }
 
-    muster(&instance, "account require-isolation vision");
-    assert!(!warns("team add vision bob --role admin") && warns("user add eve"));
-    muster(&instance, "account require-isolation");
-    assert!(!warns("user add joe"));
-    assert_eq!(doctor(), Some(json!("Ok")));
+    instance.wait_for_phase("of-me", "Running");
+    until("the member's job says why it waits", || {
+        let explained = as_user(&instance, "member", &["explain", "of-member"]).stdout;
+        explained.contains("--allow-other-users").then_some(())
+    });
+    assert_eq!(instance.job("of-member").unwrap()["phase"], "Queued");
+    let exec = ["exec", "of-me", "--", "true"];
+    as_user(&instance, "me", &exec).ok();
+    let refused = as_user(&instance, "member", &exec);
+    assert!(refused.stderr.contains("only for the cluster's owner"), "{refused:#?}");
+
+    instance.stop(Role::Up);
+    instance.flags.push("--allow-other-users".into());
+    instance.start(Role::Up);
+    instance.wait_until_ready();
+    instance.wait_for_phase("of-member", "Running");
+
+    // A job that runs is left alone when its node is closed again, as by an upgrade.
+    instance.stop(Role::Up);
+    instance.flags.clear();
+    instance.start(Role::Up);
+    instance.wait_until_ready();
+    until("the node is closed", || {
+        muster(&instance, "get nodes -o json")
+            .stdout
+            .contains("muster.dev/owner-only")
+            .then_some(())
+    });
+    until("the job is reachable", || {
+        (instance.muster(&["exec", "of-member", "--", "true"]).code == 0).then_some(())
+    });
+    assert_eq!(instance.job("of-member").unwrap()["generation"], 1);
 }
 
 #[test]

@@ -183,6 +183,8 @@ pub(crate) fn command_of(binary: &Path) -> Command {
     // The default budget depends on the file system, and on a small one each test would evict the
     // environments of the others.
     command.env("MUSTER_DISK_BUDGET", "1TB");
+    // Most tests submit the jobs of several users to nodes that do not isolate them.
+    command.env("MUSTER_ALLOW_OTHER_USERS", "true");
     // Ignore any container engine that is installed on this machine.
     command.env("MUSTER_RUNTIME", "process").stdin(Stdio::null());
     command

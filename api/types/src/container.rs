@@ -326,6 +326,7 @@ impl PodSpec {
             tolerations: self.tolerations.clone(),
             avoided_nodes: Vec::new(),
             preferred_node: self.annotations.get(STEP_NODE).cloned(),
+            is_guest: false,
         }
     }
 

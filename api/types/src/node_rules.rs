@@ -6,7 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::annotations::{HOST_NAME, SPARE};
+use crate::annotations::{HOST_NAME, OWNER_ONLY, SPARE};
 use crate::cuda::{CudaNeed, CudaVersion};
 use crate::gpu_model::has_gpu_model;
 use crate::names::NodeName;
@@ -97,6 +97,10 @@ pub struct NodeRules {
     /// The node that is used if the whole gang fits there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preferred_node: Option<String>,
+    /// Whether the job is not one of the cluster's owner, and so may not use a node that takes only
+    /// those.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_guest: bool,
 }
 
 /// The properties of a node that constraints refer to.
@@ -130,6 +134,8 @@ pub enum Obstacle {
     GpuModel(Vec<String>),
     /// Its driver does not support this major version of CUDA.
     Cuda(u32),
+    /// It takes only the jobs of the cluster's owner.
+    OwnerOnly,
 }
 
 /// How many nodes cannot be used for one reason.
@@ -158,6 +164,9 @@ impl NodeRules {
             self.selector.iter().find(|(key, value)| !has_node_label(node.labels, key, value));
         if let Some((key, value)) = missing {
             return Some(Obstacle::Label { key: key.clone(), value: value.clone() });
+        }
+        if self.is_guest && has_node_label(node.labels, OWNER_ONLY, "true") {
+            return Some(Obstacle::OwnerOnly);
         }
         if !self.gpu_models.is_empty() && !has_gpu_model(node.labels, &self.gpu_models) {
             return Some(Obstacle::GpuModel(self.gpu_models.clone()));
@@ -269,6 +278,10 @@ impl fmt::Display for Obstacle {
             Self::Affinity => f.write_str("not matched by the required node affinity"),
             Self::GpuModel(models) => write!(f, "without the GPU model {}", models.join(" or ")),
             Self::Cuda(major) => write!(f, "without a driver for CUDA {major}"),
+            Self::OwnerOnly => f.write_str(
+                "only for the cluster's owner (users are not isolated there; the owner can share it \
+                 with --allow-other-users)",
+            ),
         }
     }
 }

@@ -81,10 +81,9 @@ pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
         coordinator,
         address: args.address,
     };
-    let is_shared = membership.coordinator.starts_with("https://");
     let user = run_as::target_user(args.run_as.as_deref())?;
 
-    let isolates_users = run_as::isolates_users(&args, &data.join(AGENT_DIRECTORY), is_shared)?;
+    let isolates_users = run_as::isolates_users(&args)?;
     if isolates_users {
         data =
             isolation::prepare_directory(&data, &data.join(AGENT_DIRECTORY)).map_err(|error| {

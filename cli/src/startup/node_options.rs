@@ -78,6 +78,7 @@ pub(crate) fn agent_config(
         claims: node.claims_dir.as_deref().map(absolute).transpose()?,
         cgroups: CgroupOptions { disabled: node.no_cgroups, ..CgroupOptions::default() },
         isolates_users: false,
+        allows_other_users: node.allow_other_users,
         shim: ShimCommand::own(),
         cut_off: node.cut_off_after.unwrap_or_default(),
         witness_port: node.witness_port,
@@ -187,6 +188,10 @@ pub(crate) struct Node {
     /// MiB and at least half of this size at its end. [default: 128Mi]
     #[arg(long, value_name = "SIZE", env = "MUSTER_LOG_LIMIT", value_parser = disk_budget)]
     pub(crate) log_limit: Option<u64>,
+    /// Take the jobs of all users although the node does not isolate them. They can then read the
+    /// files and keys of the account that runs Muster. [default: only the cluster owner's jobs]
+    #[arg(long, env = "MUSTER_ALLOW_OTHER_USERS", value_parser = clap::builder::BoolishValueParser::new())]
+    pub(crate) allow_other_users: bool,
     /// Do not use control groups. Resource limits are then not enforced.
     #[arg(long)]
     pub(crate) no_cgroups: bool,

@@ -24,7 +24,7 @@ mod stream_caller;
 
 pub use activity::Activity;
 pub use auth::{AuthCache, AuthSnapshot, RevocationPoint};
-pub use caller::{Caller, SignedIn, caller, require_own_account};
+pub use caller::{Caller, SignedIn, caller, require_entry, require_own_account};
 pub use credentials::{
     CredentialRequest, DEFAULT_TOKEN_TTL, IssuedCredential, end_credential, invitation_basis,
     issue_credential,

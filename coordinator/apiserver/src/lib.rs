@@ -24,7 +24,7 @@ pub use access::{
     RevocableBody, RevocationPoint, SignedIn, StreamCaller, UntrustedOrigin, caller, check_headers,
     check_host, check_program, end_credential, invitation_basis, is_own_connection,
     issue_credential, notebook_peer, notebook_user, own_socket, provider_basis, provider_status,
-    require_own_account, sign_in_status,
+    require_entry, require_own_account, sign_in_status,
 };
 pub use buckets::{BucketError, NamespaceBuckets};
 pub use grpc_status::{stable_code, status_of, with_code};

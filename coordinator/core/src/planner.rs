@@ -170,7 +170,11 @@ impl Planner {
             jobs.extend(self.dependents.get(&claim).into_iter().flatten());
         }
 
-        let mut affects_all = false;
+        // A token can make its holder an owner of the cluster, or end that.
+        let mut affects_all = new.tokens.changed_since(&old.tokens).any(|id| {
+            let token = new.tokens.get(id).or_else(|| old.tokens.get(id));
+            token.is_some_and(|token| token.grants().contains(&muster_model::Grant::everything()))
+        });
         let mut has_new_config = false;
         for key in new.objects.changed_since(&old.objects) {
             let json = new.objects.get(key).map(|object| object.json.as_str());

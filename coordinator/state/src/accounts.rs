@@ -1,13 +1,15 @@
 //! Chooses the Unix account of a job: the one that an admin has mapped to its owner, or that of its
 //! namespace.
 
-use muster_model::annotations::RUN_AS;
-use muster_model::{Identity, JobAccount, Namespace, ObjectKey, RunAs, UserName};
+use muster_model::annotations::{OWNER_ONLY, RUN_AS};
+use muster_model::{
+    Grant, Identity, JobAccount, JobId, Namespace, OPERATOR_USER, ObjectKey, RunAs, UserName,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::draft::Draft;
-use crate::record::{Job, Object};
+use crate::record::{Job, Node, Object};
 use crate::state::State;
 
 pub(crate) const MAPPINGS: &str = "unixaccounts.muster.dev";
@@ -54,7 +56,38 @@ pub(crate) fn is_mapped(draft: &Draft<'_>, user: Option<&UserName>) -> bool {
     key.is_some_and(|key| draft.object(&key).is_some())
 }
 
+impl Node {
+    /// Whether it takes only the jobs of the cluster's owner.
+    pub fn is_owner_only(&self) -> bool {
+        self.label(OWNER_ONLY).is_some_and(|value| value == "true")
+    }
+}
+
 impl State {
+    /// Whether a user counts as the cluster's owner: the operator, and whoever has a token that
+    /// grants everything, as the owner has on a workstation.
+    pub fn is_cluster_owner(&self, user: &UserName) -> bool {
+        let user = crate::charged_user(user);
+        let people = self.people();
+        let has_full_token = |person| {
+            people.credentials(person).any(|(_, token)| {
+                !token.has_expired(self.meta().now) && token.grants().contains(&Grant::everything())
+            })
+        };
+        user.0 == OPERATOR_USER || people.owner(&user).is_some_and(|(id, _)| has_full_token(id))
+    }
+
+    /// Whether a job belongs to somebody else than the cluster's owner.
+    pub(crate) fn is_guest_job(&self, job: &Job) -> bool {
+        job.owner.as_ref().is_some_and(|owner| !self.is_cluster_owner(owner))
+    }
+
+    /// Whether a job runs under the owner's account, on a node that takes only the owner's jobs.
+    pub fn runs_as_cluster_owner(&self, id: JobId) -> bool {
+        let mut nodes = self.live_replicas_of(id).filter_map(|(_, it)| self.node(it.node));
+        nodes.any(Node::is_owner_only)
+    }
+
     /// Whether the jobs that a user submits now run as an account of the user's own.
     pub fn has_account(&self, user: &UserName) -> bool {
         self.mapping(user).is_some()

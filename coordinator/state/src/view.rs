@@ -116,7 +116,7 @@ impl State {
     }
 
     fn placement_rules(&self, job: &Job, role: &RoleSpec) -> NodeRules {
-        let mut rules = role.pod.node_rules();
+        let mut rules = NodeRules { is_guest: self.is_guest_job(job), ..role.pod.node_rules() };
         if let Some(gang) = self.gang(job.id) {
             rules.cuda = gang.cuda_need(role);
             rules.avoided_nodes.clone_from(&gang.health.avoided_nodes);

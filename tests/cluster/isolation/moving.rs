@@ -27,16 +27,16 @@ fn an_agent_that_ran_as_root_keeps_its_jobs_and_claims() {
     node.submit("ada", with_claim(Job::shell("old", 0, WRITE)));
     node.wait_for_logs("ada", "old", "by=root", 1);
 
-    // Without TLS, an upgrade alone changes nothing.
+    // Without --run-as, root isolates users, whatever it did with this directory before.
     node.instance.stop(Role::Agent);
     until("the session has ended", || (node.instance.sessions()? == 0).then_some(()));
     let mut plain = node.instance.command(&["agent", "--address", "127.0.0.1"]);
     let mut plain = plain.stderr(std::process::Stdio::null()).spawn().expect("muster runs");
     node.instance.wait_for_node();
-    let unchanged = node.run("ada", Job::shell("unchanged", 0, "id -un"));
+    let nodes = node.instance.muster(&["nodes"]);
     plain.kill().expect("the child can be killed");
     plain.wait().expect("the child can be awaited");
-    assert_has(&unchanged.stdout, &["] root\n"]);
+    assert!(nodes.stdout.trim_end().ends_with("yes"), "{nodes:#?}");
 
     until("the session has ended", || (node.instance.sessions()? == 0).then_some(()));
     node.instance.flags = vec!["--isolate-users".into()];

@@ -51,7 +51,7 @@ pub(super) fn listening_on(machine: usize, command: &str) -> String {
 
 /// Adapts an agent's command to the node that runs it, as root.
 pub(super) fn as_node(machine: usize, command: &str) -> String {
-    format!("{command} --run-as root --node-name node-{}", machine - SPARE)
+    format!("{command} --run-as root --allow-other-users --node-name node-{}", machine - SPARE)
 }
 
 pub(super) struct Lab {

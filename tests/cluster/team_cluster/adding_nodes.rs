@@ -48,7 +48,10 @@ fn with_ssh() -> Option<TeamCluster> {
 #[ignore = "long: needs root and sshd"]
 fn machines_join_and_are_upgraded_and_each_bad_one_gets_its_own_error() {
     let Some(cluster) = with_ssh() else { return };
-    let up = format!("up -d --listen {}:7450", Net::address(TeamCluster::WORKSTATION));
+    let up = format!(
+        "up -d --allow-other-users --listen {}:7450",
+        Net::address(TeamCluster::WORKSTATION)
+    );
     let owner = |line: &str| cluster.shell(&format!("muster --data-dir ~/own {line}"));
     owner(&up).ok();
 
@@ -62,13 +65,13 @@ fn machines_join_and_are_upgraded_and_each_bad_one_gets_its_own_error() {
         ("plain@gpu1", "Joined"),
         ("boss@gpu2", "Joined"),
     ];
-    let added = owner(&format!("nodes add -o json {}", expected.map(|(host, _)| host).join(" ")));
+    let hosts = expected.map(|(host, _)| host).join(" ");
+    let added = owner(&format!("nodes add -o json {hosts} -- --allow-other-users"));
     assert_eq!(added.code, 3, "{added:#?}");
     for (position, (_, text)) in expected.iter().enumerate() {
         assert!(added.json()[position].to_string().contains(text), "{text}: {added:#?}");
     }
     assert!(added.stderr.contains("all-reduce"), "{added:#?}");
-    assert!(added.stderr.contains("muster account require-isolation"), "{added:#?}");
     assert_eq!(cluster.shell_on(1, "find /home/cut/.local -type f").ok().stdout, "");
 
     owner("token create --user bob --grant editor:vision >~/bob; chmod 600 ~/bob").ok();

@@ -21,8 +21,8 @@ template:
 Keywords may be in any case, and blanks around a value are ignored. `yes`, `on` and `1` mean `true`;
 `no`, `off` and `0` mean `false`. Pods show their annotations in the spelling of the tables below.
 
-An unknown `muster.dev/` key, a key in the wrong place and an unusable value get a warning when the
-object is submitted. Mistakes in `muster.dev/launcher` and in the keys of a lighthouse are errors.
+An unknown `muster.dev/` key and a key in the wrong place get a warning when the object is submitted.
+A value that cannot be used is an error, and so is an unknown key of a lighthouse.
 ";
 
 /// The heading of each table, and the scopes whose keys it lists.

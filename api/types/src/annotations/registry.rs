@@ -620,6 +620,13 @@ keys! {
         default: "",
         description: "Every agent sets it to `true`.",
     }
+    OWNER_ONLY = "muster.dev/owner-only" {
+        scopes: &[Scope::NodeLabel],
+        value_type: ValueType::Text,
+        default: "",
+        description: "The agent sets it to `true` if it neither isolates users nor has \
+            `--allow-other-users`. The node then takes only [its owner's jobs](security/isolation.md#nodes-without-isolation).",
+    }
     RUN_AS = "muster.dev/run-as" {
         scopes: &[Scope::Namespace],
         value_type: ValueType::Choice(&["own-account", "manifest-user", "root"]),

@@ -2,7 +2,6 @@
 
 pub(crate) mod args;
 mod gpu_test;
-mod isolation;
 
 use std::process::ExitCode;
 
@@ -26,7 +25,6 @@ pub(super) fn run(global: &Global, args: &Doctor) -> Result<ExitCode, Failure> {
     let data = local_data_dir(global)?;
     let mut findings = diagnose(&environments_root(&data));
     findings.extend(muster_machine::doctor::check_data_directory(&data));
-    findings.extend(isolation::check(global));
     match format {
         Format::Json | Format::Yaml => print_value(&json!(findings), format)?,
         Format::Name => findings.iter().for_each(|finding| line(finding.check)),

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 
 use super::team::subjects::{self, Subjects};
 use crate::args::{Format, Global, Output};
-use crate::cluster::isolation::{ALL_NAMESPACES, warn_of_exposure};
 use crate::cluster::objects::{self, parse_all};
 use crate::connect::connect;
 use crate::exit::Failure;
@@ -106,9 +105,6 @@ async fn set_role(
         }
     } else {
         subjects::print(&bindings(client).await?, format)?;
-    }
-    if role.is_some_and(|role| role != AccessRole::Viewer) {
-        warn_of_exposure(client, &[ALL_NAMESPACES]).await;
     }
     match role {
         Some(_) => subjects::explain_missing(client, named).await,

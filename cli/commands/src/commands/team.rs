@@ -22,7 +22,6 @@ use self::args::{Team, TeamCommand};
 use super::queue::options::QueueOptions;
 use super::queue::update::{Draft, update};
 use crate::args::{Format, Global};
-use crate::cluster::isolation::warn_of_exposure;
 use crate::cluster::objects::{self, find, parse, parse_all, report, request};
 use crate::cluster::submit::ApplyOptions;
 use crate::connect::connect;
@@ -43,7 +42,6 @@ pub(super) async fn run(global: &Global, args: &Team) -> Result<ExitCode, Failur
             report(&client, request(PROFILES, team), &summary, output.output).await?;
             let owner = subjects::Subjects { users: vec![owner.clone()], groups: Vec::new() };
             subjects::explain_missing(&client, &owner).await;
-            warn_of_exposure(&client, &[team.as_str()]).await;
         }
         TeamCommand::Update { team, owner, queue, output } => {
             change(&client, team, owner.as_deref(), queue).await?;

@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 
 use crate::args::duration::seconds;
 use crate::args::{Format, Global, Output};
-use crate::cluster::isolation::{ALL_NAMESPACES, warn_of_exposure};
 use crate::connect::{addresses_for_login, connect};
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
@@ -183,9 +182,6 @@ async fn create_token(global: &Global, create: &TokenCreate) -> Result<(), Failu
     let request = api::CreateTokenRequest { ttl_s, purpose: Some(purpose), seed: Vec::new() };
     let created = client.create_token(request).await?;
     warn_of_early_expiry(&created, create.ttl);
-    if create.user.is_some() {
-        warn_of_exposure(&client, &namespaces_with_jobs(&create.grant)).await;
-    }
     let expires = created.expires.map(timestamp);
     match create.output.output {
         format @ (Format::Json | Format::Yaml) => {
@@ -237,16 +233,7 @@ async fn create_token(global: &Global, create: &TokenCreate) -> Result<(), Failu
 
 /// Returns the role and the namespace of a `--grant`.
 fn parse_grant(text: &str) -> (&str, &str) {
-    text.split_once(':').unwrap_or((text, ALL_NAMESPACES))
-}
-
-/// Returns where a user with these grants may start jobs. Without any, their roles decide.
-fn namespaces_with_jobs(grants: &[String]) -> Vec<&str> {
-    if grants.is_empty() {
-        return vec![ALL_NAMESPACES];
-    }
-    let grants = grants.iter().map(|text| parse_grant(text));
-    grants.filter(|(role, _)| *role != "viewer").map(|(_, namespace)| namespace).collect()
+    text.split_once(':').unwrap_or((text, ""))
 }
 
 /// Warns if the credential with which a token was made has cut its life short.

@@ -12,7 +12,6 @@ use super::team::subjects;
 use super::token::{self, grant, timestamp};
 use crate::args::duration::seconds;
 use crate::args::{Format, Global, Output};
-use crate::cluster::isolation::{ALL_NAMESPACES, warn_of_exposure};
 use crate::connect::{addresses_for_login, connect};
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
@@ -111,7 +110,6 @@ pub(super) async fn run(global: &Global, args: &User) -> Result<ExitCode, Failur
             let person = client.add_person(request).await?;
             report(&person, "added", output.output)?;
             explain_namesake(&person);
-            warn_of_exposure(&client, &[ALL_NAMESPACES]).await;
         }
         UserCommand::Update { name, add_groups, remove_groups, link_provider, output } => {
             let request = api::ChangePersonRequest {
@@ -131,7 +129,6 @@ pub(super) async fn run(global: &Global, args: &User) -> Result<ExitCode, Failur
         }
         UserCommand::Invite { name, ttl, output } => {
             invite(global, &client, name, *ttl, output.output).await?;
-            warn_of_exposure(&client, &[ALL_NAMESPACES]).await;
         }
         UserCommand::Remove { name, dry_run, output } => {
             let reply = client.remove_person(name, *dry_run).await?;

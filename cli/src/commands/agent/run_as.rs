@@ -13,9 +13,8 @@ use nix::unistd::{Uid, User, chown, geteuid, initgroups, setgid, setuid};
 
 use super::args::Agent as Args;
 
-/// Whether the agent with the directory `agent` isolates users. `is_shared` is true if its
-/// coordinator uses TLS, and can therefore have several users.
-pub(super) fn isolates_users(args: &Args, agent: &Path, is_shared: bool) -> Result<bool, Failure> {
+/// Whether the agent isolates users. Jobs never run as root unless `--run-as` asks for that.
+pub(super) fn isolates_users(args: &Args) -> Result<bool, Failure> {
     let is_root = geteuid().is_root();
     if args.run_as.is_some() || (!is_root && !args.isolate_users) {
         return Ok(false);
@@ -23,29 +22,13 @@ pub(super) fn isolates_users(args: &Args, agent: &Path, is_shared: bool) -> Resu
     if !is_root {
         return Err(Failure::usage("--isolate-users: only root can run jobs as other accounts"));
     }
-
-    let is_required = is_shared || args.isolate_users;
     if !isolation::is_possible() {
-        let problem = "root cannot isolate users here: it may not mount file systems, or is in a \
-            user namespace";
-        if is_required {
-            return Err(Failure::usage(format!(
-                "{problem}; start the agent outside a container or in a privileged one, or run all \
-                 jobs as one user with --run-as USER"
-            )));
-        }
-        tracing::warn!("{problem}; all jobs run as root");
-        return Ok(false);
+        return Err(Failure::usage(
+            "root cannot isolate users here: it may not mount file systems, or is in a user \
+             namespace; start the agent outside a container or in a privileged one, or run all jobs \
+             as one user with --run-as USER",
+        ));
     }
-
-    if !is_required && isolation::was_used_without(agent) {
-        tracing::warn!(
-            "all jobs run as root, as they have with this data directory before; start the agent \
-             with --isolate-users to change that, or with --run-as root to keep it"
-        );
-        return Ok(false);
-    }
-
     Ok(true)
 }
 

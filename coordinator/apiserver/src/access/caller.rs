@@ -97,6 +97,26 @@ pub fn require_own_account(caller: &Caller, job: &Job) -> Result<(), Status> {
     )))
 }
 
+/// Requires that the caller may run programs in a job.
+///
+/// # Errors
+/// As for [`require_own_account`], and when the program would run on a node that takes only the
+/// jobs of the cluster's owner, and the caller is somebody else.
+pub fn require_entry(caller: &Caller, state: &State, job: &Job) -> Result<(), Status> {
+    require_own_account(caller, job)?;
+    if !state.runs_as_cluster_owner(job.id)
+        || caller.user_name().is_some_and(|user| state.is_cluster_owner(&user))
+        || caller.has_role(AccessRole::Admin, None)
+    {
+        return Ok(());
+    }
+    Err(forbidden(format!(
+        "{caller} cannot run programs in {}: its node does not isolate users, and is only for the \
+         cluster's owner, who can share it with --allow-other-users",
+        job.key,
+    )))
+}
+
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -28,7 +28,7 @@ pub fn capacity(
     }
     let mut reply = wire::CapacityReply {
         gpu_models: gpu_models(state),
-        node_sizes: node_sizes(state, &node_selector),
+        node_sizes: node_sizes(state, &node_selector, user),
         matches_gpu_models: true,
         ..Default::default()
     };
@@ -69,12 +69,18 @@ pub(crate) fn gpu_models(state: &State) -> Vec<wire::GpuModel> {
 }
 
 /// Counts the nodes of each size, from which `muster run` takes its defaults.
-fn node_sizes(state: &State, selector: &BTreeMap<String, String>) -> Vec<wire::NodeSize> {
+fn node_sizes(
+    state: &State,
+    selector: &BTreeMap<String, String>,
+    user: &UserName,
+) -> Vec<wire::NodeSize> {
+    let is_guest = !state.is_cluster_owner(user);
     let mut sizes = BTreeMap::new();
     for (_, node) in state.tables().nodes.iter() {
         let labels = if selector.is_empty() { BTreeMap::new() } else { node.all_labels() };
         let is_selected = selector.iter().all(|(key, value)| has_node_label(&labels, key, value));
-        if !is_selected || !node.phase.is_ready() || node.cordoned.is_some() {
+        let is_closed = node.cordoned.is_some() || is_guest && node.is_owner_only();
+        if !is_selected || !node.phase.is_ready() || is_closed {
             continue;
         }
         let vendor = GpuVendor::of(&node.capacity);

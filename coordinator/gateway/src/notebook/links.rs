@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_apiserver::{Caller, audit, require_own_account};
+use muster_apiserver::{Caller, audit, require_entry};
 use muster_disk::{Durability, write_atomic_private};
 use muster_driver::Clock;
 use muster_kinds::notebooks::NOTEBOOKS;
@@ -103,7 +103,7 @@ pub(super) fn authorize(
     }
     let notebook = Notebook::find(state, address).ok_or_else(|| missing(address))?;
     for replica in state.service_replicas(&notebook.uid) {
-        require_own_account(caller, replica.job)
+        require_entry(caller, state, replica.job)
             .map_err(|status| Refusal::Denied(status.message().to_owned()))?;
     }
     Ok(notebook)

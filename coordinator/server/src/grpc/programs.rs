@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_apiserver::{Caller, audit, caller, require_own_account, status_of, with_code};
+use muster_apiserver::{Caller, audit, caller, require_entry, status_of, with_code};
 use muster_driver::Driver;
 use muster_model::{
     AccessRole, Attempt, ErrorCode, Fence, Generation, JobId, Rank, ReplicaId, Uid,
@@ -51,7 +51,7 @@ pub(super) async fn exec(
     caller.require(AccessRole::Editor, Some(&namespace), "run programs in replicas")?;
     let (id, _) = context.find(&target.kind, &target.namespace, &target.name).await?;
     let location = context.read(move |state| {
-        require_own_account(&caller, state.job(id).ok_or(Error::JobGone)?)?;
+        require_entry(&caller, state, state.job(id).ok_or(Error::JobGone)?)?;
         locate_in_job(state, id, &target.replica).map_err(Status::from)
     });
     let location = location.await??;

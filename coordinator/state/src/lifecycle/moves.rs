@@ -61,6 +61,7 @@ fn could_take(draft: &Draft<'_>, id: ReplicaId, node_id: NodeId, node: &Node) ->
     free.covers(&super::repair::whole_request(role))
         && !gang.health.avoided_nodes.contains(&node.name)
         && !gang.cuda_need(role).is_some_and(|need| node.lacks_cuda(need))
+        && !(node.is_owner_only() && draft.base.is_guest_job(draft.expect_job(id.job)))
         && node.obstacle(&gang.node_rules(role).tolerating_spares()).is_none()
 }
 

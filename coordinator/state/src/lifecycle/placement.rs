@@ -12,14 +12,16 @@ use crate::record::{Job, Replica, RoleTally, replica_id};
 use crate::training::LocalCheckpoints;
 
 /// Whether a replica may restart on its current node: it still has its slot, and the node exists,
-/// is reachable, has not refused its CUDA, and is neither cordoned nor tainted against it. As in
-/// Kubernetes, other labels only matter for a new placement.
+/// is reachable, has not refused its CUDA, is neither cordoned nor tainted against it, and takes the
+/// jobs of its user. As in Kubernetes, other labels only matter for a new placement.
 pub(super) fn may_stay(draft: &Draft<'_>, id: ReplicaId) -> bool {
     draft.replica(id).is_some_and(|replica| {
         let role = draft.expect_job(id.job).gang.role(replica.role);
         let gang = draft.expect_gang(id.job);
         let tolerations = gang.node_rules(role).tolerating_spares().tolerations;
-        let rules = NodeRules { tolerations, cuda: gang.cuda_need(role), ..NodeRules::default() };
+        let is_guest = draft.base.is_guest_job(draft.expect_job(id.job));
+        let rules =
+            NodeRules { tolerations, cuda: gang.cuda_need(role), is_guest, ..NodeRules::default() };
         replica.holds_resources
             && draft.node(replica.node).is_some_and(|node| node.obstacle(&rules).is_none())
     })

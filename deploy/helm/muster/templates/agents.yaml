@@ -88,6 +88,9 @@ spec:
             # Some libraries need a name, and the image has none for this user.
             - name: USER
               value: muster
+            # The pod's account is nobody's own, so the pool serves all users.
+            - name: MUSTER_ALLOW_OTHER_USERS
+              value: "true"
             {{- end }}
             {{- if not (include "muster.hasGpus" (list $pool "nvidia.com")) }}
             # CUDA images ask for all GPUs of the machine with this variable.

@@ -126,6 +126,8 @@ pub struct Config {
     pub cgroups: CgroupOptions,
     /// Whether each job runs as its own account. See [`super::isolation`] for the preconditions.
     pub isolates_users: bool,
+    /// Whether the node takes the jobs of all users even if it does not isolate them.
+    pub allows_other_users: bool,
     /// How shims are started.
     pub shim: ShimCommand,
     /// The agent's environment variables. Replicas inherit some of them.

@@ -11,8 +11,6 @@ use muster_shim::machine::socket;
 use muster_shim::record::CONTROL_SOCKET;
 use rustix::fs::Mode;
 
-use crate::runtime::ACCOUNTS_DIR;
-
 /// Why an agent cannot isolate users.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -41,11 +39,6 @@ pub fn is_possible() -> bool {
     let has_all_ids = ids.is_empty() || ids.split_whitespace().eq(["0", "0", "4294967295"]);
     // This is no probe, because one that fails for a moment must not turn isolation off.
     rustix::process::geteuid().is_root() && !is_root_of_container() && has_all_ids
-}
-
-/// Whether an agent has used the directory `agent`, but never with isolation.
-pub fn was_used_without(agent: &Path) -> bool {
-    agent.join("replicas").exists() && !agent.join(ACCOUNTS_DIR).exists()
 }
 
 /// Creates the data directory `data`, or takes it over from an agent that ran as another user.

@@ -18,7 +18,6 @@ use self::machine::{Machine, PROBE, Program};
 use super::args::Add;
 use super::check;
 use crate::args::Format;
-use crate::cluster::isolation::{ALL_NAMESPACES, warn_of_exposure};
 use crate::cluster::nodes;
 use crate::commands::Daemons;
 use crate::exit::{EXIT_JOB_FAILED, EXIT_REFUSED, Failure};
@@ -122,7 +121,6 @@ pub(super) async fn run(
     print_results(args, &results)?;
 
     let are_connected = check_connections(client, &results).await?;
-    warn_of_exposure(client, &[ALL_NAMESPACES]).await;
     if results.iter().any(Result::is_err) {
         return Ok(ExitCode::from(EXIT_REFUSED));
     }

@@ -9,7 +9,6 @@ use super::args::TeamMembers;
 use super::departure;
 use super::subjects::{self, Subject, Subjects};
 use crate::args::Format;
-use crate::cluster::isolation::warn_of_exposure;
 use crate::cluster::objects::{self, parse_all};
 use crate::exit::Failure;
 use crate::output::{line, print_message, print_value};
@@ -53,9 +52,6 @@ pub(super) async fn set_role(
         list(client, team, output.output).await?;
     }
     subjects::explain_missing(client, named).await;
-    if role != AccessRole::Viewer {
-        warn_of_exposure(client, &[team.as_str()]).await;
-    }
     Ok(())
 }
 

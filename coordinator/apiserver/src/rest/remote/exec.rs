@@ -30,7 +30,7 @@ use super::super::route::{self, Target};
 use super::super::{forward, read};
 use super::channels;
 use super::request::ConnectRequest;
-use crate::access::{Caller, require_own_account, until_ended};
+use crate::access::{Caller, require_entry, until_ended};
 
 /// Number of input messages buffered for the agent.
 const CHANNEL_CAPACITY: usize = 8;
@@ -232,7 +232,7 @@ pub(super) fn require_account(
     let state = context.driver.applied();
     let job =
         state.job(location.id.job).ok_or_else(|| ApiStatus::bad_request("the pod is gone"))?;
-    require_own_account(caller, job)
+    require_entry(caller, &state, job)
         .map_err(|status| ApiStatus::new(StatusReason::Forbidden, status.message()))
 }
 

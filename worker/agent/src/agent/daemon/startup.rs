@@ -251,6 +251,8 @@ fn add_labels(machine: &mut Machine, config: &Config, containers: &Containers) {
     }
     if config.isolates_users {
         machine.labels.insert(ISOLATION_LABEL.into(), "true".into());
+    } else if !config.allows_other_users {
+        machine.labels.insert(muster_model::annotations::OWNER_ONLY.into(), "true".into());
     }
     if config.claims.as_deref().is_some_and(muster_shim::is_shared_file_system) {
         machine.labels.insert(muster_model::annotations::SHARED_CLAIMS.into(), "true".into());
