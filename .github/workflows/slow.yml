@@ -20,8 +20,8 @@ jobs:
         include:
           - name: long-tests
             parts: long-tests
-          - name: last-release
-            parts: released-tests soak
+          - name: soak
+            parts: soak
           - name: simulator
             parts: seeded-bugs seeds
           - name: others

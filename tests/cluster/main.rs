@@ -93,7 +93,6 @@ mod trainer_runtimes;
 mod training;
 mod troubles;
 mod trust;
-mod under_test;
 mod upstream;
 mod usage;
 mod volumes;

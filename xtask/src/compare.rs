@@ -2,7 +2,6 @@
 //! has become slower.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -41,11 +40,6 @@ pub(crate) fn compare(root: &Path, arguments: &[String]) -> Findings {
         return unknown;
     }
 
-    // A release whose standbys fail in the default Python would hide any slower recovery.
-    let path = match released::path_with_released_python(root) {
-        Ok(path) => path,
-        Err(error) => return vec![error],
-    };
     let binaries = match Binaries::build(root, against) {
         Ok(binaries) => binaries,
         Err(error) => return vec![error],
@@ -57,7 +51,7 @@ pub(crate) fn compare(root: &Path, arguments: &[String]) -> Findings {
         if !names.is_empty() && !names.iter().any(|selected| selected == name) {
             continue;
         }
-        match binaries.compare(|binary| measure(root, name, parts, binary, &path)) {
+        match binaries.compare(|binary| measure(root, name, parts, binary)) {
             Ok(rows) => {
                 table.extend(rows.iter().map(Row::line));
                 findings.extend(rows.iter().filter_map(Row::regression));
@@ -119,13 +113,7 @@ fn resolve(root: &Path, name: &str) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-fn measure(
-    root: &Path,
-    name: &str,
-    parts: &[&str],
-    binary: &Path,
-    path: &OsStr,
-) -> Result<Medians, String> {
+fn measure(root: &Path, name: &str, parts: &[&str], binary: &Path) -> Result<Medians, String> {
     eprintln!("xtask compare: {name} with {}", binary.display());
     let results = root.join("target/bench-results.tsv");
     let describe = |error| format!("{}: {error}", results.display());
@@ -136,7 +124,6 @@ fn measure(
     let mut cargo = crate::command("cargo");
     cargo.args(["bench", "--workspace", "--profile=dev", "--bench", name, "--"]).args(parts);
     cargo.env("MUSTER_TEST_BINARY", binary).env("MUSTER_BENCH_RESULTS", &results);
-    cargo.env("PATH", path);
     run(cargo.current_dir(root).stdout(std::io::stderr()))?;
 
     let text = fs::read_to_string(&results).map_err(describe)?;

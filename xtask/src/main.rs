@@ -24,8 +24,7 @@ use std::process::{Command, ExitCode};
 
 const USAGE: &str = "usage: cargo xtask <task>
   verify [--all | PART...] [-- FILTER...]   run the checks for a change: lint, formatting, generated-code, python, javascript, manual, licenses, clippy, build, tests;
-           --all runs long-tests in place of tests, then released-tests, soak, seeded-bugs, seeds, documentation, doc-tests, benches, burn-in;
-           released-long-tests runs only when it is named
+           --all runs long-tests in place of tests, then soak, seeded-bugs, seeds, documentation, doc-tests, benches, burn-in
   verify --within TIME [--since COMMIT]   run the same checks and a required core of tests, then the tests that the change touches,
            then all others in rotation, until TIME, such as 60m, has passed
   compare [--against COMMIT|BINARY] [BENCHMARK...]   run the headline benchmarks beside the last release, and fail for what is over 10 % slower

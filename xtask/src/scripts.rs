@@ -9,7 +9,6 @@ use crate::Findings;
 use crate::git::git;
 
 const UNCHECKED: &str = include_str!("../scripts/unchecked.txt");
-pub(crate) const PYTEST: &str = "pytest -q -p no:cacheprovider";
 const CARGO_DENY: &str = "cargo-deny=0.19.0";
 const NODE_PACKAGES: [&str; 2] = ["oxlint@1.101.0", "typescript@7.1.2"];
 const TSC_OPTIONS: &str = "--allowJs --checkJs --noEmit --strict false --target es2022 \
@@ -85,7 +84,7 @@ fn check_python(root: &Path) -> Result<Findings, String> {
         ("ruff format --no-cache --diff", files.as_slice()),
         ("ruff check --no-cache", files.as_slice()),
         ("mypy --cache-dir target/mypy", sources.as_slice()),
-        (PYTEST, &[]),
+        ("pytest -q -p no:cacheprovider", &[]),
     ] {
         if run(python_tool(root, line)?.args(paths)).is_err() {
             findings.push(format!("{line} has failed"));
@@ -96,7 +95,7 @@ fn check_python(root: &Path) -> Result<Findings, String> {
 
 /// Returns the command for one of the Python tools. Its name and its arguments are separated by
 /// spaces.
-pub(crate) fn python_tool(root: &Path, line: &str) -> Result<Command, String> {
+fn python_tool(root: &Path, line: &str) -> Result<Command, String> {
     let tools = install_python_tools(root, &PYTHON_TOOLS)?;
     let mut command = super::command(tools.join("bin/python"));
     command.arg("-m").args(line.split(' ')).current_dir(root);

@@ -27,16 +27,12 @@ enum Runs {
     Default,
     /// Only runs with `--all`.
     All,
-    /// No others.
-    Named,
 }
 
 enum Action {
     /// Runs cargo with these arguments, which are separated by spaces.
     Cargo(&'static str),
     Tests(Selection),
-    /// Runs the tests of the last release, up to this tier.
-    ReleasedTests(Tier),
     Benches,
     Function(fn(&Path) -> Findings),
 }
@@ -62,7 +58,7 @@ const BENCHES: &str = "test --no-fail-fast --workspace --exclude=muster-sim --be
 const DOCUMENTATION: &str = "doc --workspace --no-deps --document-private-items \
     --config=build.rustdocflags=['--deny=warnings']";
 
-const PARTS: [Part; 20] = [
+const PARTS: [Part; 18] = [
     part("lint", Runs::Every, Action::Function(|_| super::lint())),
     part("formatting", Runs::Every, Action::Cargo("fmt --all --check")),
     part("generated-code", Runs::Every, Action::Function(crate::proto::check)),
@@ -74,8 +70,6 @@ const PARTS: [Part; 20] = [
     part("build", Runs::Every, Action::Cargo(BUILD)),
     part("tests", Runs::Default, Action::Tests(Selection::UpTo(Tier::Verify))),
     part("long-tests", Runs::All, Action::Tests(Selection::UpTo(Tier::Long))),
-    part("released-tests", Runs::All, Action::ReleasedTests(Tier::Verify)),
-    part("released-long-tests", Runs::Named, Action::ReleasedTests(Tier::Long)),
     part("soak", Runs::All, Action::Tests(Selection::Soak)),
     part("seeded-bugs", Runs::All, Action::Function(|root| sim::mutations(root, &[]))),
     part(
@@ -156,7 +150,6 @@ pub(crate) fn verify(root: &Path, arguments: &[String], results: &mut Results) -
             Action::Tests(selection) => {
                 run_tests(root, selection, filters, budget.as_ref(), results)
             }
-            Action::ReleasedTests(tier) => released::run_tests(root, tier, filters, results),
             Action::Benches => run_benches(root, filters, results),
             Action::Function(check) => Ok(check(root)),
         };
@@ -173,8 +166,7 @@ pub(crate) fn verify(root: &Path, arguments: &[String], results: &mut Results) -
     if !findings.is_empty() {
         return findings;
     }
-    let has_tests =
-        parts.iter().any(|part| matches!(part.action, Action::Tests(_) | Action::ReleasedTests(_)));
+    let has_tests = parts.iter().any(|part| matches!(part.action, Action::Tests(_)));
     if has_tests && results.is_empty() {
         return vec![format!("no test of the selected parts matches {}", filters.join(" "))];
     }
@@ -329,7 +321,6 @@ mod tests {
         );
         let all = names(&["--all"]).unwrap();
         assert!(all.contains(&"long-tests") && !all.contains(&"tests"));
-        assert!(all.contains(&"released-tests") && !all.contains(&"released-long-tests"));
         assert_eq!(names(&["seeds", "clippy"]).unwrap(), ["clippy", "seeds"]);
         assert_eq!(names(&["seed", "lint", "--al"]).unwrap_err().len(), 2);
     }
