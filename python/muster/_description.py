@@ -61,7 +61,7 @@ def write_description(folder: Path, description: Message) -> None:
 
 
 def read_description(folder: Path) -> Message | None:
-    """Returns `None` for a checkpoint that was uploaded, or written before version 0.4."""
+    """Returns `None` for a checkpoint that was uploaded, or has no description."""
     try:
         description: Message = json.loads((folder / DESCRIPTION).read_bytes())
     except FileNotFoundError:

@@ -66,7 +66,7 @@ def check_writer(root: Path, own: Message, *, is_known: bool, is_command_of_job:
     matches = [path for path in siblings if _is_same(_last_description(path), own)]
 
     writer = description["training"]
-    # An upload, or a checkpoint of 0.4, does not say whether its training has finished.
+    # An upload, or an old checkpoint, does not say whether its training has finished.
     may_be_skipped = description.get("finished", True) and not is_command_of_job
     is_in_place = is_known or own["number"] == 1 or writer["commandDigest"] == own["commandDigest"]
     if is_in_place and not (matches or writer["name"] or may_be_skipped):

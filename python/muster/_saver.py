@@ -51,7 +51,6 @@ class Saver:
         self._latest: CheckpointId | None = None
         self._uncommitted: list[Path] = []
         self._has_committed = False
-        self._has_warned_of_pins = False
 
     def connect(self, connection: Connection, background: Connection, generation: int) -> None:
         self._connection, self._generation = connection, generation
@@ -230,7 +229,7 @@ class Saver:
         if not self._connection or self._ranks.rank != 0:
             return
         call = {"pin": {"name": name, "checkpoint": checkpoint and asdict(checkpoint)}}
-        reply = self._connection.call(call)["reply"] if self._background else "unavailable"
+        reply = self._connection.call(call)["reply"]
         if reply == "pinned":
             # A pin stays where it was until its new checkpoint is committed.
             is_final = checkpoint is None or checkpoint in self._kept
@@ -238,12 +237,6 @@ class Saver:
             mark_pin(name, self._folders.locate(checkpoint) if checkpoint else None, previous)
         elif reply == "undecided":
             self._ranks.warn(f"the pin {name} has not changed yet: the coordinator does not answer")
-        elif reply == "unavailable" and not self._has_warned_of_pins:
-            self._has_warned_of_pins = True
-            self._ranks.warn(
-                "checkpoints are not pinned: the agent or a member of the coordinator is older "
-                "than 0.3"
-            )
 
     def _retain_uncommitted(self, folder: Path) -> None:
         """Records a folder that will never be committed, and limits how many of them are kept."""

@@ -114,7 +114,7 @@ class MusterCallback(TrainerCallback):
         if self._resume and self.resume_path:
             saved = json.loads(Path(self.resume_path, STATE_FILE).read_bytes())
             best = saved["best_model_checkpoint"]
-            # Version 0.3 went on to save the state from which the path was missing.
+            # An old checkpoint may have a state from which the path is missing.
             if not best and (number := saved.get("best_global_step")):
                 best = locate_step(number, folder_of_step(number), self._resume)
 

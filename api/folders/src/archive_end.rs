@@ -10,8 +10,7 @@ const BLOCK_BYTES: usize = 512;
 /// where it expects a header. Neither means that it has seen every file.
 ///
 /// # Errors
-/// If the archive was cut off, or data follows its end. An agent before 0.5 sends such data if a
-/// file grows while it is read.
+/// If the archive was cut off, or data follows its end.
 pub fn check_archive_end(rest: impl Read) -> io::Result<()> {
     let mut zeros = 0;
     for byte in BufReader::new(rest).bytes() {

@@ -24,7 +24,7 @@ pub const SILENCE_TIMEOUT: Millis = Millis(11_000);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watcher {
     pub address: WatchAddress,
-    /// The name of the watcher's node. Coordinators before 0.5 send none.
+    /// The name of the watcher's node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_name: Option<String>,
     /// The replica's own node.
@@ -53,8 +53,8 @@ impl std::fmt::Debug for WatchAddress {
 pub struct StoreAccess {
     /// The secret that the replicas of the job share.
     pub key: Option<[u8; 32]>,
-    /// Whether every replica that starts in this generation gets the key and can use it. Set only
-    /// for the replica that holds the store, like `survivors`.
+    /// Whether the store checks its clients. It is set for the replica that holds the store, like
+    /// `survivors`.
     pub is_enforced: bool,
     /// The node addresses of the ranks that survive from an earlier generation. Their shims may be
     /// older than their agents.
@@ -81,7 +81,7 @@ pub struct LaunchSpec {
     pub job_uid: Uid,
     /// The job's kind, namespace and name.
     pub job: JobKey,
-    /// The number of the job's run. `None` if the coordinator is older than 0.7.
+    /// The number of the job's run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<crate::RunNumber>,
     /// The replica's full name: `<job>-<role>-<index>`.
@@ -94,7 +94,7 @@ pub struct LaunchSpec {
     pub index_in_role: u32,
     /// The role: what to run and the variables to inject.
     pub role: RoleSpec,
-    /// How the replicas of all roles are named. Empty if the coordinator is too old to send it.
+    /// How the replicas of all roles are named.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub naming: Vec<RoleNaming>,
     /// How many replicas the gang has.
@@ -103,7 +103,7 @@ pub struct LaunchSpec {
     pub replicas_on_node: u32,
     /// Whether this replica runs the gang's rendezvous store (rank 0 of a gang that has one).
     pub holds_store: bool,
-    /// What keeps others out of the gang's store. Empty if the coordinator is older than 0.4.
+    /// What keeps others out of the gang's store.
     #[serde(default)]
     pub store_access: StoreAccess,
     /// Whether the replica must reserve a port before it reports ready, so that other replicas
@@ -148,7 +148,7 @@ pub struct LaunchSpec {
     /// The metrics to collect from this replica, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<MetricsSpec>,
-    /// The account to run as. `None` while any member of the coordinator is older than 0.3.
+    /// The account to run as. `None` while the namespace has no account id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<JobAccount>,
 }

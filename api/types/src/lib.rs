@@ -18,7 +18,6 @@ mod content;
 pub mod copies;
 mod csv;
 mod cuda;
-mod curve;
 pub mod curves;
 pub mod data;
 mod dependency;
@@ -110,7 +109,6 @@ pub use container::{
 pub use content::{Content, Datum, LOGIN_KEYS, MissingRef, Reference, SourceKind, SourceRef};
 pub use csv::csv_line;
 pub use cuda::{CudaNeed, CudaVersion};
-pub use curve::Curves;
 pub use dependency::{
     Dependency, DependencyState, InvalidDependency, RequiredOutcome, UnmetDependency,
 };

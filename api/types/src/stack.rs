@@ -13,7 +13,7 @@ pub struct Stack {
     pub frames: Vec<String>,
 }
 
-/// What `muster stacks` shows of one rank. Releases before 0.6 read and write only `stack`.
+/// What `muster stacks` shows of one rank.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RankStacks {
     #[serde(flatten)]

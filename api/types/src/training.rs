@@ -194,7 +194,7 @@ pub struct TrainingOrder {
     pub closed: Option<Closed>,
     /// The newest checkpoint that a rank finishes in the background. No rank waits for its commit.
     pub deferred: Option<CheckpointId>,
-    /// Whether the coordinator stores pins, and several checkpoints of one step.
+    /// Always true. A shim of the previous release pins checkpoints only then.
     pub is_extended: bool,
     pub pinned: Vec<Pin>,
     /// The program's last request for a pin that the coordinator has handled.

@@ -203,7 +203,6 @@ struct Lookup<'l> {
 #[derive(Deserialize)]
 struct BriefRun {
     metadata: RunMetadata,
-    spec: BriefRunSpec,
     /// Not typed, so that a run with an unreadable status can still be named.
     #[serde(default)]
     status: Value,
@@ -213,14 +212,7 @@ struct BriefRun {
 #[serde(rename_all = "camelCase")]
 struct RunMetadata {
     name: String,
-    uid: String,
     creation_timestamp: String,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct BriefRunSpec {
-    display_name: Option<String>,
 }
 
 impl BriefRun {

@@ -36,8 +36,8 @@ pub fn describe_kept(training: &TrainingSpec, recorded: Option<u32>) -> Option<S
     Some(format!("threads: {count}as before, unless you have changed the job's size"))
 }
 
-/// Gives a new job the threads of the run that it continues. A run that has not `recorded` them is
-/// from before 0.5, and had all cores of its node.
+/// Gives a new job the threads of the run that it continues. A run that has not `recorded` them had
+/// all cores of its node.
 pub fn inherit(training: &mut TrainingSpec, recorded: Option<u64>) {
     let Some(request) = request(training).filter(|request| request.milli_cpus == 0) else { return };
     let whole = nodes(training).map(|node| request.alone(node.milli_cpus, 1)).max();

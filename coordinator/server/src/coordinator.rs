@@ -138,8 +138,8 @@ impl Started {
         agent.filter(|agent| !agent.is_empty())
     }
 
-    /// Returns the name of the node that an agent has served last. Versions before 0.7 have
-    /// registered one for each of its host names.
+    /// Returns the name of the node that an agent has served last. Old data may have
+    /// one for each of its host names.
     pub fn node_of_agent(&self, agent: &str) -> Option<muster_model::NodeName> {
         self.driver.read_applied(|state| {
             let nodes = state.tables().nodes.iter().map(|(_, node)| node);

@@ -1,6 +1,6 @@
 """The file with each rank's state for the replay of its data and for the check of a resume.
 
-It is apart from the rank's other state, because version 0.6 rejects unknown fields there.
+It is apart from the rank's other state, and old checkpoints lack it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def save(new: NewCheckpoint, rank: int, supplement: Supplement) -> None:
 
 
 def load(resume: Checkpoint | None, rank: int, ranks: int) -> Supplement | None:
-    """Returns `None` for a new training, and for a checkpoint of version 0.6."""
+    """Returns `None` for a new training, and for a checkpoint that lacks it."""
     if not resume or not resume.path(_name(0)).exists():
         return None
     own = resume.path(_name(rank))

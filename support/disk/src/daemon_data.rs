@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 /// The file that marks a data directory.
 pub const DATA_MARKER: &str = ".muster-data";
 
-/// Each of these sets of paths shows a data directory. Daemons before 0.6 leave no marker.
+/// Each of these sets of paths shows a data directory. An old one has no marker.
 const SIGNS: [&[&str]; 3] = [
     &[DATA_MARKER],
     &["coordinator/log", "coordinator/records"],

@@ -21,7 +21,7 @@ pub struct Issuance {
     /// In seconds of Unix time.
     pub time: i64,
     /// The last log index that the issuer had applied. Unlike the time, it never steps back.
-    /// Certificates that a member issues to itself, and those of 0.3, have none.
+    /// Certificates that a member issues to itself, and old ones, have none.
     pub log_index: Option<u64>,
 }
 

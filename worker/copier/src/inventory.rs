@@ -151,7 +151,7 @@ impl Inventory {
         Ok(())
     }
 
-    /// An upload of 0.4 has no description, but `latest.txt` names one that has all its shards.
+    /// An old upload has no description, but `latest.txt` names one that has all its shards.
     async fn read_storage(&mut self, storage: &Store) -> Result<()> {
         self.read(storage).await?;
         let latest = read_text(storage, "latest.txt").await?;

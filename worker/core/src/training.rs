@@ -304,7 +304,7 @@ impl Trainers {
     ) -> Option<CheckpointId> {
         let process = self.processes.get_mut(&rank)?;
         let may_repeat = process.has_background_connection
-            && self.order.as_ref()?.is_extended
+            && self.order.is_some()
             && self.begun_before_restart < Some(step);
         process.revision = match process.begun.cmp(&Some(step)) {
             Ordering::Less => 0,

@@ -32,7 +32,7 @@ pub struct Interpreter {
     pub platform: String,
     /// Whether it has the `venv` and `ensurepip` modules.
     pub has_venv: bool,
-    /// Whether it has `Python.h`. Releases before 0.6 have not recorded this.
+    /// Whether it has `Python.h`. Old records lack this.
     #[serde(default)]
     pub has_headers: bool,
 }

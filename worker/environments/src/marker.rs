@@ -40,7 +40,7 @@ pub(crate) struct Marker {
     /// The duration of the build in milliseconds.
     pub(crate) took: u64,
     pub(crate) notices: Vec<String>,
-    /// Whether modules remain to be compiled. Releases before 0.4 compiled all during the build.
+    /// Whether modules remain to be compiled.
     #[serde(default)]
     pub(crate) needs_bytecode: bool,
 }

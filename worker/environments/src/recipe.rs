@@ -71,7 +71,7 @@ pub struct Recipe {
     /// The newest major version of CUDA that any package may be built for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cuda_limit: Option<u32>,
-    /// `None` stands for the newest versions, which are all that releases before 0.5 install.
+    /// `None` stands for the newest versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) preference: Option<Preference>,
 }

@@ -69,7 +69,7 @@ pub struct BuildContext {
 #[derive(Debug, Clone, Default)]
 pub struct JobHistory {
     pub pins: PackagePins,
-    /// A job that has run and has no pins was started by a release before 0.5.
+    /// A job that has run and has no pins was started before pins were recorded.
     pub has_run: bool,
 }
 

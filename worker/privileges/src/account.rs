@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 /// thread id.
 pub const TEMPORARY_IDS: Range<u32> = 2_090_000_000..2_095_000_000;
 
-/// The ids of namespaces whose coordinator is too old to assign one.
+/// Ids that agents once derived for namespaces. They stay reserved, because they may own files.
 pub const FALLBACK_NAMESPACE_IDS: Range<u32> = 2_095_000_000..2_100_000_000;
 
 /// A Unix account.

@@ -13,8 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use muster_model::PodSpec;
 use serde::{Deserialize, Serialize};
 
-/// The annotation of a pod that holds its [`Originals`] as JSON. A coordinator of 0.6 would object
-/// to an unknown key with the usual prefix.
+/// The annotation of a pod that holds its [`Originals`] as JSON.
 pub const ANNOTATION: &str = "runs.muster.dev/originals";
 /// Each entry of a view takes a mount or a link.
 const MAX_ENTRIES: usize = 5000;

@@ -158,7 +158,7 @@ pub enum GpuIsolation {
     Off,
     DeviceCgroup,
     /// Mounts over their device files, if the replica is confined or [`Launch::cards`] is not
-    /// empty. Releases before 0.4 knew nothing else.
+    /// empty.
     #[default]
     Mounts,
 }

@@ -37,15 +37,6 @@ pub(super) fn rules(
 
     let key = generation_key(launch, context)?;
     let access = &launch.spec.store_access;
-    if !access.is_enforced {
-        notice(
-            "the rendezvous store accepts any client, because a member of the coordinator or an \
-             agent of this job is older than 0.4"
-                .into(),
-        );
-        return None;
-    }
-
     Some(Access {
         key,
         verifiers: launch.spec.gang_size.saturating_sub(1) as usize,

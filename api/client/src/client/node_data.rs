@@ -24,7 +24,7 @@ impl Client {
     /// Deletes what nothing needs from the caches of the coordinator and the nodes.
     ///
     /// # Errors
-    /// If the caller is no admin, or the coordinator is older than 0.7.
+    /// If the caller is no admin.
     pub async fn clean_caches(&self) -> Result<Vec<api::CleanedCaches>, Error> {
         let request = api::CleanCachesRequest {};
         call!(self, folders, clean_caches, request).map(|reply| reply.machines)

@@ -6,8 +6,7 @@ impl Client {
     /// Returns the nodes that may hold the outputs of a job.
     ///
     /// # Errors
-    /// If the job does not exist. The call is unimplemented if the coordinator or one of the nodes
-    /// is older than 0.5; use [`Self::files`] then.
+    /// If the job does not exist.
     pub async fn find_outputs(
         &self,
         request: api::FindOutputsRequest,

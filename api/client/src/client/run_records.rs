@@ -1,4 +1,4 @@
-//! The calls for the records of runs. They are unimplemented before version 0.5.
+//! The calls for the records of runs.
 
 use super::*;
 
@@ -25,7 +25,7 @@ impl Client {
     /// Returns the parts of the list of runs.
     ///
     /// # Errors
-    /// If the caller may not list jobs, or the coordinator is older than 0.6.
+    /// If the caller may not list jobs.
     pub async fn list_runs(
         &self,
         request: api::ListRunsRequest,
@@ -44,7 +44,7 @@ impl Client {
     /// Returns the record of a job, for display.
     ///
     /// # Errors
-    /// If the job does not exist, or the coordinator is older than 0.6.
+    /// If the job does not exist.
     pub async fn describe_run(&self, run: api::RunName) -> Result<api::DescribeRunReply, Error> {
         call!(self, folders, describe_run, run)
     }
@@ -52,7 +52,7 @@ impl Client {
     /// Changes the mark or the note of a run.
     ///
     /// # Errors
-    /// If the job does not exist, or a member of the coordinator is older than 0.7.
+    /// If the job does not exist.
     pub async fn mark_run(&self, request: api::MarkRunRequest) -> Result<api::MarkRunReply, Error> {
         call!(self, folders, mark_run, request)
     }

@@ -179,9 +179,9 @@ fn passes_downloaded_link(path: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Whether a link was marked, or was unpacked from an archive, as by the copies of versions before
-/// 0.5. Archives have times in whole seconds. So do some file systems, but there a link that was
-/// created in place has never changed since.
+/// Whether a link was marked, or was unpacked from an archive. Archives have times in whole
+/// seconds. So do some file systems, but there a link that was created in place has never changed
+/// since.
 pub fn is_downloaded(link: &fs::Metadata) -> bool {
     link.mtime_nsec() == 0 && (link.mtime() != link.ctime() || link.ctime_nsec() != 0)
 }

@@ -9,7 +9,7 @@ use muster_client::{Client, JobPhases as _, api};
 use muster_kinds::experiments::ExperimentStatus;
 use muster_kinds::{CommonStatus, ResourceStatus};
 use muster_launch::shell::shell_line;
-use muster_model::run_record::{Code, RunRecord};
+use muster_model::run_record::Code;
 use muster_model::{MetaField, ObjectMeta};
 use muster_runs::Description;
 use serde_json::{Value, json};

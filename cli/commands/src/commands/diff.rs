@@ -4,8 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Args;
-use muster_client::{Client, Error as ClientError, api};
-use muster_model::ErrorCode;
+use muster_client::{Client, api};
 use muster_model::run_record::RunRecord;
 use muster_runs::comparison::{Comparison, FileChange, Row};
 use serde_json::json;
@@ -129,14 +128,6 @@ pub(super) async fn find(
     let object = client.get(get_request(&target.kind, &global.namespace, &target.name)).await?;
     let kind = objects::parse(&object)?["kind"].as_str().unwrap_or_default().to_owned();
     Ok(api::RunName { kind, namespace: global.namespace.clone(), name: target.name })
-}
-
-pub(super) fn explain_old_coordinator(error: ClientError) -> Failure {
-    if !error.is_unimplemented() {
-        return error.into();
-    }
-    let message = "this coordinator keeps no records of runs; upgrade it to 0.5";
-    Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message)
 }
 
 fn print_values(comparison: &Comparison, shows_equal: bool) {

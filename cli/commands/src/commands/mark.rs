@@ -3,8 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use muster_client::{Client, api};
-use muster_model::ErrorCode;
+use muster_client::api;
 use serde_json::json;
 
 use crate::args::{Format, Global, Output};

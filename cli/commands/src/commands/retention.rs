@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use clap::Args;
 use muster_client::{Client, api};
 use muster_kinds::retention::NAME;
-use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::args::duration::{Period, period};

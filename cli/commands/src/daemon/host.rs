@@ -76,7 +76,7 @@ fn has_shims(data: &Path) -> bool {
     file.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
-/// Returns the machine that last used a directory. Daemons before 0.5 leave no record.
+/// Returns the machine that last used a directory, if that is recorded.
 fn last_host(data: &Path) -> Option<Host> {
     serde_json::from_slice(&fs::read(data.join(HOST_FILE)).ok()?).ok()
 }

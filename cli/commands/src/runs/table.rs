@@ -334,7 +334,7 @@ fn to_json(run: &Run) -> Value {
     item["run"] = run.id().into();
     item["isDeleted"] = run.job.is_none().into();
     item["parameters"] = json!(options(&run.record));
-    // A history of 0.5 does not know them.
+    // An old history does not know them.
     if run.job.is_none() && run.record.metrics.is_empty() {
         item["metrics"] = Value::Null;
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::TryStreamExt as _;
 use muster_apiserver::{Caller, audit, caller, require_own_account, status_of, with_code};
 use muster_driver::Driver;
-use muster_model::{AccessRole, ErrorCode, JobId, NodeId, Rank, ReplicaId, Uid};
+use muster_model::{AccessRole, ErrorCode, JobId, NodeId, Rank, Release, ReplicaId, Uid};
 use muster_proto::v1 as wire;
 use muster_sessions::AgentCalls;
 use muster_state::State;
@@ -48,7 +48,15 @@ pub(super) async fn files(
     };
 
     permission?;
-    if let Some(files) = request.files.as_ref().filter(|files| !files.written) {
+    if let Some(files) = &request.files {
+        if files.written {
+            let message = format!(
+                "this client is older than {}; install version {} of Muster on this machine",
+                Release::PREVIOUS,
+                Release::CURRENT
+            );
+            return Err(with_code(Code::FailedPrecondition, ErrorCode::MEMBERS_TOO_OLD, message));
+        }
         let check =
             |state: &State| state.check_without_list(state.job(id)?, &name, &files.path).err();
         if let Some(refusal) = context.read(check).await? {

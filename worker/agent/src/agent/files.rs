@@ -106,8 +106,7 @@ fn answer(
     })?
 }
 
-/// Returns `None` while the job may still write. A coordinator of 0.6 says that a job has stopped
-/// only if this node has reported its outputs.
+/// Returns `None` while the job may still write.
 fn stopped_run<'a>(
     call: &wire::FilesCall,
     wanted: &'a wire::FilesWanted,

@@ -29,7 +29,7 @@ struct IdentityFile {
     epoch: u64,
     #[serde(default)]
     agent: String,
-    /// The name under which the node was last admitted. Versions before 0.7 do not store it.
+    /// The name under which the node was last admitted. Old records lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     node: Option<NodeName>,
     #[serde(default)]
@@ -84,7 +84,7 @@ pub enum KnownNode {
     /// The agent has not joined a cluster.
     New,
     Named(NodeName),
-    /// An agent before 0.7 has registered a node under this id, and has no certificate.
+    /// The agent has registered a node under this id, but has neither its name nor a certificate.
     OfAgent(String),
 }
 

@@ -11,7 +11,7 @@ use muster_pipelines::StepFolder;
 use muster_proto::v1 as wire;
 use muster_proto::v1::input_location::Location;
 use muster_shim::Failure;
-use tonic::{Code, Status};
+use tonic::Status;
 use tracing::warn;
 
 use super::data::{MergeError, NodeData};

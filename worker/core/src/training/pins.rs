@@ -19,9 +19,7 @@ impl Trainers {
         checkpoint: Option<CheckpointId>,
         now: Millis,
     ) -> Option<Reply> {
-        if !self.order.as_ref()?.is_extended {
-            return Some(Reply::Unavailable);
-        }
+        self.order.as_ref()?;
         if let Err(reason) = self.check_pin(&name, checkpoint) {
             return Some(Reply::Error { why: reason.to_string() });
         }

@@ -68,8 +68,6 @@ pub struct LauncherFacts {
     pub work_dir: String,
     pub node_address: String,
     pub is_init_container: bool,
-    /// It is 0 if the shim is of 0.6, which a newer `muster rsh` meets during an upgrade.
-    #[serde(default)]
     pub shim_pid: u32,
     /// Whether several hosts of the host file are on one machine.
     pub hosts_share_machine: bool,

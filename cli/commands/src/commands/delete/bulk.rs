@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use muster_client::{Client, api};
 use muster_kinds::pipelines::{RESULTS, RUNS};
 use muster_kinds::{Resource, Source};
-use muster_model::{ErrorCode, Millis};
+use muster_model::Millis;
 use tokio::task::JoinSet;
 
 use super::args::Delete;

@@ -4,7 +4,6 @@ use std::process::ExitCode;
 
 use muster_client::api;
 use muster_disk::human_size;
-use muster_model::ErrorCode;
 use serde_json::json;
 
 use crate::args::{Format, Global};

@@ -300,7 +300,7 @@ pub(crate) async fn show(
 }
 
 /// Warns if the run that an origin names is not the one that has made the version. A number may
-/// have been given again before version 0.6, or after a restore.
+/// have been given again after a restore.
 async fn check_run(client: &Client, global: &Global, version: &str, origin: &VersionOrigin) {
     let Some((run, maker)) = origin.inputs.get("run").zip(origin.job.as_ref()) else { return };
     match client.get(crate::target::get_request("", &global.namespace, run)).await {

@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 
 use muster_client::api;
-use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global};

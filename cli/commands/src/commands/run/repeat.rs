@@ -33,7 +33,6 @@ use crate::cluster::recording::{REST_OF_REPOSITORY, Recording, is_script};
 use crate::cluster::submit::{refused, show_warnings};
 use crate::cluster::workspace::manifests::{annotate, names_any};
 use crate::cluster::{folder, nodes};
-use crate::commands::diff::explain_old_coordinator;
 use crate::connect::Reconnect;
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -70,7 +69,7 @@ pub(super) async fn run(
     let Target { kind, name } = source.job.clone();
     let job = source.client.get(get_request(&kind, &global.namespace, &name));
     let run = api::RunName { kind, namespace: global.namespace.clone(), name };
-    let reply = source.client.run_record(run).await.map_err(explain_old_coordinator)?;
+    let reply = source.client.run_record(run).await?;
     let mut record: RunRecord = decode(&reply.json)?;
     check_record(&record)?;
     let submitted_ms = job.await?.summary.map_or(0, |summary| summary.created_ms);

@@ -355,8 +355,7 @@ impl Layout {
         muster_disk::sync_file_system(self.data())
     }
 
-    /// Drops a copy of a job's folder that has no outputs. Coordinators before 0.5 cannot record
-    /// that outputs were joined.
+    /// Drops a copy of a job's folder that has no outputs.
     fn make_room_for_outputs(&self, arrival: &Path, job: &str) -> io::Result<()> {
         let own = self.parent(DataKind::Outputs, "")?.join(job);
         if own.exists() {

@@ -2,17 +2,16 @@
 //! no replica runs as another account than the one that it is entitled to.
 
 use std::ffi::CString;
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use muster_model::{Identity, JobAccount, LaunchSpec, NAMESPACE_IDS, RunAs};
+use muster_model::{Identity, LaunchSpec, NAMESPACE_IDS, RunAs};
 use muster_privileges::{Account, Confinement, FALLBACK_NAMESPACE_IDS, TEMPORARY_IDS};
 use muster_shim::Failure;
 use nix::unistd::{Uid, User, getgrouplist};
 
 use super::directory::DataDirectory;
-use super::shared::{Shared, fingerprint};
+use super::shared::Shared;
 
 /// The account that a replica runs as.
 #[derive(Debug, Clone)]
@@ -77,13 +76,9 @@ pub(super) fn choose(
 ) -> Result<Option<ReplicaAccount>, Failure> {
     let namespace = spec.job.namespace.as_str();
     let mut notices = Vec::new();
-    let job = spec.account.clone().unwrap_or_else(|| {
-        notices.push(format!(
-            "the coordinator names no account for the job, so node {node} runs it as a temporary \
-             account of its namespace; upgrade all members of the coordinator"
-        ));
-        fallback(namespace)
-    });
+    let Some(job) = &spec.account else {
+        return Err(Failure::transient("the coordinator has not named the job's account yet"));
+    };
 
     let allows_root = job.run_as == RunAs::Root;
     let pod = &spec.role.pod;
@@ -153,18 +148,6 @@ pub(super) fn choose(
         notices,
         cached_paths: Vec::new(),
     }))
-}
-
-/// Returns the account of a job whose coordinator is of version 0.2. All nodes derive the same id.
-fn fallback(namespace: &str) -> JobAccount {
-    let Range { start, end } = FALLBACK_NAMESPACE_IDS;
-    let offset = fingerprint(namespace.as_bytes()) % u64::from(end - start);
-    JobAccount {
-        namespace_id: start + u32::try_from(offset).unwrap_or_default(),
-        identity: Identity::Namespace,
-        run_as: RunAs::OwnAccount,
-        requires_isolation: false,
-    }
 }
 
 /// Whether a manifest must not name this id. System calls read the largest one as "unchanged".

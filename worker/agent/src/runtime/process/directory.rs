@@ -176,15 +176,8 @@ impl DataDirectory {
         self.folder_of(job).join("tmp")
     }
 
-    /// An agent of 0.4 empties `module` when it starts, whatever replicas are running.
     pub(super) fn modules(&self) -> PathBuf {
         self.0.join("modules")
-    }
-
-    /// Removes the module of 0.4. Its replicas have their own hard links to the files.
-    pub(super) fn remove_old_module(&self) -> io::Result<()> {
-        let module = self.0.join("module");
-        muster_disk::remove_tree(&module)
     }
 
     pub(super) fn accounts(&self) -> PathBuf {

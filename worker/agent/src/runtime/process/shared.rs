@@ -150,10 +150,6 @@ impl Shared {
             muster_disk::create_private_dir(&path)
                 .map_err(|source| Error::Directory { path, source })?;
         }
-
-        if let Err(error) = data.remove_old_module() {
-            warn!(%error, "cannot remove the Python module of an earlier version");
-        }
         for index in &config.private_indexes {
             warn!("{index}");
         }

@@ -118,8 +118,8 @@ impl RemoteClaim<'_> {
         }
     }
 
-    /// Returns `None` if the replica gets the node's own directory, as in version 0.4. Jobs rely
-    /// on that if their ranks have left shards there, or if only rank 0 reads the claim.
+    /// Returns `None` if the replica gets the node's own directory. Jobs rely on that if
+    /// their ranks have left shards there, or if only rank 0 reads the claim.
     async fn copy_or_warn(&self) -> Result<Option<CacheLock>, Error> {
         let Self { shared, name, source, .. } = self;
         let reason = if has_own_files(shared, self.spec, name)? {

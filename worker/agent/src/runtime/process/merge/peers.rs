@@ -40,7 +40,7 @@ struct Request {
     job: Uid,
     /// The name of the copy.
     name: PathBuf,
-    /// The claim whose directory is meant instead of the job's folder. Agents of 0.5 ignore it.
+    /// The claim whose directory is meant instead of the job's folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     claim: Option<String>,
     question: Question,

@@ -45,7 +45,7 @@ pub(super) struct Ledger {
 pub(super) struct Entry {
     pub(super) job: Uid,
     name: String,
-    /// Missing in the entries of version 0.6.
+    /// Missing in old entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     number: Option<RunNumber>,
     size: u64,

@@ -31,7 +31,7 @@ const MAX_RECORDED: usize = 5000;
 pub(super) struct Record {
     pub(super) generation: Generation,
     pub(super) outputs: Vec<Output>,
-    /// When its first generation has started, if that was on this node and in version 0.7 or later.
+    /// When its first generation has started, if that was on this node and is recorded.
     #[serde(default)]
     pub(super) started_ns: Option<i64>,
     pub(super) ended_ns: i64,

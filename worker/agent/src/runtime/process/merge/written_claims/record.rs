@@ -37,7 +37,7 @@ pub(crate) struct Record {
     directory: Option<DirectoryId>,
     periods: Vec<Period>,
     /// When the job has run without this record: on the node from which the claim was moved here,
-    /// or under an agent of 0.5.
+    /// or before such records were kept.
     unrecorded: Option<(SystemTime, SystemTime)>,
 }
 
