@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
+use muster_model::annotations::JobOptions;
 use muster_model::observation::Output;
 use muster_model::{JobId, JobName, NodeId, Rank, RunNumber, Timestamp, UnreadableManifest};
 
@@ -18,9 +19,8 @@ use crate::state::State;
 pub enum SharedDirectory {
     #[error(
         "{0} had this path in a shared directory, where later runs may have replaced its files; \
-         read them there, or use checkpoint://{0}. Without its number, the name of the newest run \
-         reads that directory as it is now. `muster describe {0}` lists the files that it is known \
-         to have written; `muster cp` and `muster model add` take those by these names"
+         read them there, or use checkpoint://{0}. `muster describe {0}` lists the files that it \
+         is known to have written; `muster cp` and `muster model add` take those by these names"
     )]
     MayBeReplaced(JobName),
     #[error(
@@ -72,6 +72,14 @@ impl Job {
         let short_uid = self.uid.0.split('-').next().unwrap_or_default();
         let is_kept = ["/tmp", "private-tmp"].iter().any(|top| Path::new(path).starts_with(top));
         is_kept || path.contains(short_uid)
+    }
+
+    /// The name that the jobs of one program of `muster run` share, if it runs in place.
+    fn program_in_place(&self) -> Result<Option<String>, UnreadableManifest> {
+        if self.has_private_workspace() {
+            return Ok(None);
+        }
+        Ok(JobOptions::of(&self.manifest()?).run.map(str::to_owned))
     }
 }
 
@@ -138,8 +146,8 @@ impl State {
     /// is how the run was named.
     ///
     /// # Errors
-    /// If the path is outside the run's own folders, and either the run is named by its number or
-    /// a later run is known to have written the path.
+    /// If it is an earlier run, a later one has written the path, or `name` has a number and the
+    /// same program has run in that folder beside the run or after it.
     pub fn check_without_list(
         &self,
         job: &Job,
@@ -149,7 +157,7 @@ impl State {
         if job.always_owns(path) || self.is_private_path(job, path)? {
             return Ok(());
         }
-        let is_replaced = job.key.is_earlier_run() || RunNumber::split(name).1.is_some();
+        let is_replaced = job.key.is_earlier_run() || self.is_rerun(job, name)?;
         let is_overwritten = self.is_overwritten(job, path)?;
         if !is_replaced && !is_overwritten {
             return Ok(());
@@ -163,6 +171,27 @@ impl State {
         } else {
             SharedDirectory::MayBeReplaced(run)
         })
+    }
+
+    /// Whether `name` has a number, and the run's program has run in its folder beside or after it.
+    fn is_rerun(&self, job: &Job, name: &str) -> Result<bool, UnreadableManifest> {
+        if RunNumber::split(name).1.is_none() {
+            return Ok(false);
+        }
+        let Some(program) = job.program_in_place()? else { return Ok(false) };
+
+        for (id, other) in self.tables().jobs.iter() {
+            let ended = self.status(*id).and_then(|status| status.completed);
+            if *id != job.id
+                && other.key.namespace == job.key.namespace
+                && other.submit_dir == job.submit_dir
+                && ended.is_none_or(|ended| ended > job.created)
+                && other.program_in_place()?.as_ref() == Some(&program)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether later runs have written a path. A directory does not count while it has most of the

@@ -123,8 +123,7 @@ fn a_run_in_place_is_not_given_the_files_of_one_beside_it() {
     project.instance.wait_for_logs("fit", "written", 1);
     let target = project.folder.join("copy").display().to_string();
     let copy = |source| project.instance.muster(&["cp", source, &target]);
-    assert!(copy("fit@1:model").stderr.contains("Without its number"));
-    copy("fit:model").ok();
+    copy("fit@1:model").ok();
 
     project.run(&["--cpus", "0.1", "--image", "busybox", "--", "sh", "fit.sh", "0"]).ok();
     assert!(copy("fit@1:model").stderr.contains("later runs may have replaced"));
