@@ -226,6 +226,7 @@ fn job(series: &ObjectKey, owner: &Uid, number: usize) -> CreateJob {
         ),
         managed: String::new(),
         gang,
+        runtime: None,
         submit_dir: None,
         external: false,
         held: false,
