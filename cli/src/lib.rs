@@ -16,6 +16,7 @@ mod guesses;
 mod help;
 #[cfg(test)]
 mod help_snapshot;
+mod rsh;
 mod slurm_reader;
 mod slurm_task;
 mod startup;
@@ -54,7 +55,7 @@ pub fn main() -> ExitCode {
         Some(installer::COMMAND) => Ok(installer::run()),
         Some(slurm::TASK_COMMAND) => slurm_task::run(&arguments.collect::<Vec<_>>()),
         Some(slurm::login::reader::COMMAND) => slurm_reader::run(),
-        Some("rsh") => muster_commands::commands::rsh(&words()),
+        Some("rsh") => rsh::run(&words()),
         _ => Cli::read().map_or_else(Ok, commands::run),
     };
 

@@ -65,6 +65,9 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-folders",
     "muster-models",
     "muster-client",
+    "muster-runs",
+    "muster-uploads",
+    "muster-host",
     "muster-shim",
     "muster-copier",
     "muster-step",
@@ -81,14 +84,20 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-gateway",
     "muster-katib",
     "muster-kfp-api",
-    "muster-runs",
+    "muster-run-records",
     "muster-web",
     "muster-coordinator",
     "muster-commands",
 ];
 
-/// The only external crates that muster-shim may depend on. It starts once per replica, and must
-/// stay small.
+/// The crates that muster-commands must not reach, so that an edit in them does not rebuild it.
+const NOT_FOR_COMMANDS: [&str; 3] = ["muster-state", "muster-web", "muster-shim"];
+
+/// The shim, and the part of it that it shares with other programs.
+const SHIM_CRATES: [&str; 2] = ["muster-shim", "muster-host"];
+
+/// The only external crates that [`SHIM_CRATES`] may depend on. The shim starts once per replica,
+/// and must stay small.
 const SHIM_DEPENDENCIES: &[&str] =
     &["hex", "jiff", "nix", "prost", "regex", "rustix", "serde", "serde_json", "sha2", "thiserror"];
 
@@ -122,7 +131,28 @@ pub(crate) fn check(root: &Path) -> Findings {
     findings.extend(check_clippy(root, &metadata));
     findings.extend(check_documented(root, &metadata));
     findings.extend(check_folders(&metadata));
+    findings.extend(check_commands(&metadata));
     findings
+}
+
+/// Reports every dependency through which muster-commands reaches one of [`NOT_FOR_COMMANDS`].
+fn check_commands(metadata: &Value) -> Findings {
+    let mut edges = BTreeMap::new();
+    for package in metadata["packages"].as_array().into_iter().flatten() {
+        for dependency in package["dependencies"].as_array().into_iter().flatten() {
+            if let Some((from, to)) = package["name"].as_str().zip(dependency["name"].as_str())
+                && dependency["kind"] != "dev"
+            {
+                edges.insert((from, to), format!("{from} depends on {to}"));
+            }
+        }
+    }
+
+    let mut linked = reachable("muster-commands", &edges);
+    linked.insert("muster-commands");
+    edges.retain(|(from, to), _| linked.contains(from) && NOT_FOR_COMMANDS.contains(to));
+    let advice = "which muster-commands must not reach; move what the commands need into api/";
+    edges.values().map(|cause| format!("{cause}, {advice}")).collect()
 }
 
 /// Reports every dependency that is part of a circle of top-level folders.
@@ -142,7 +172,7 @@ fn check_folders(metadata: &Value) -> Findings {
 
     let mut findings = Vec::new();
     for ((from, to), cause) in &edges {
-        if reachable_folders(to, &edges).contains(from) {
+        if reachable(to, &edges).contains(from) {
             findings.push(format!(
                 "the folders {from} and {to} depend on each other in a circle: {cause}; move the \
                  shared code to a folder below both"
@@ -156,8 +186,8 @@ fn top_folder<'a>(root: &str, path: &'a Value) -> Option<&'a str> {
     Path::new(path.as_str()?).strip_prefix(root).ok()?.iter().next()?.to_str()
 }
 
-/// Returns the folders that `start` depends on, directly or not.
-fn reachable_folders<'a>(
+/// Returns the folders or crates that `start` depends on, directly or not.
+fn reachable<'a>(
     start: &'a str,
     edges: &BTreeMap<(&'a str, &'a str), String>,
 ) -> BTreeSet<&'a str> {
@@ -244,7 +274,7 @@ fn check_metadata(metadata: &Value) -> Findings {
 fn may_use(name: &str, other: &str) -> bool {
     if other == "muster-service" {
         // Every L2 crate may use it, except the shim, which must not link an async runtime.
-        return name != "muster-shim";
+        return !SHIM_CRATES.contains(&name);
     }
     let position = |name: &str| SAME_LAYER_ORDER.iter().position(|listed| *listed == name);
     position(name).is_some_and(|own| position(other).is_none_or(|other| other < own))
@@ -258,7 +288,7 @@ fn layer(package: &Value) -> Option<u8> {
 
 /// Returns a finding if a crate may not have this external dependency.
 fn check_external(name: &str, layer: u8, dependency: &str) -> Option<String> {
-    if name == "muster-shim" && !SHIM_DEPENDENCIES.contains(&dependency) {
+    if SHIM_CRATES.contains(&name) && !SHIM_DEPENDENCIES.contains(&dependency) {
         return Some(format!("{name} depends on {dependency}, and must stay small"));
     }
     if let Some((_, allowed_crate)) =
@@ -319,6 +349,22 @@ mod tests {
         assert_eq!(findings.len(), 3, "{findings:?}");
         assert!(findings[0].contains(r#""a/one" depends on "b/one""#), "{findings:?}");
         assert_eq!(check_with(Some("dev")), Findings::new());
+    }
+
+    #[test]
+    fn the_commands_do_not_reach_the_state_machine_through_another_crate() {
+        let check_with = |dependency| {
+            let packages = [
+                package("muster-commands", "L2: c", &["muster-runs"]),
+                package("muster-runs", "L2: r", &[dependency]),
+                package("muster-coordinator", "L2: d", &["muster-state"]),
+            ];
+            check_commands(&json!({"packages": packages}))
+        };
+        assert_eq!(check_with("muster-model"), Findings::new());
+        let findings = check_with("muster-state");
+        assert_eq!(findings.len(), 1, "{findings:?}");
+        assert!(findings[0].starts_with("muster-runs depends on muster-state"), "{findings:?}");
     }
 
     #[test]

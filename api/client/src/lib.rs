@@ -3,10 +3,12 @@
 //! Mutating calls carry a request id, so that a retry after a lost reply is applied only once.
 //! [`RetryPolicy`] sets how long transient errors are retried.
 
+pub mod byte_stream;
 mod changes;
 mod client;
 mod error;
 mod leader_channel;
+mod notebook_proxy;
 mod phases;
 mod retry;
 mod stream;
@@ -17,6 +19,7 @@ pub use muster_model::{GangStage, JobPhase};
 pub use muster_proto::SESSION_PROTOCOL;
 pub use muster_proto::v1 as api;
 pub use muster_trust::Credentials;
+pub use notebook_proxy::{NotebookProxy, link_url};
 pub use phases::JobPhases;
 pub use retry::{RetryCallback, RetryPolicy};
 pub use stream::{

@@ -50,3 +50,6 @@ pub use values::{TypeError, convert as convert_value, name as type_name, read as
 
 #[cfg(test)]
 mod tests;
+
+/// The name of the Secret that holds a namespace's bucket endpoint and credentials.
+pub const STORAGE_SECRET: &str = "pipeline-storage";

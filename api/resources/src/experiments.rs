@@ -5,6 +5,7 @@ mod collector;
 mod condition;
 pub(crate) mod experiment;
 mod filter;
+mod results;
 mod search;
 mod spec;
 mod status;
@@ -18,6 +19,7 @@ mod words;
 pub use collector::{collector_job, is_started_by_shell};
 pub use condition::{Match, find_match};
 pub use filter::filter;
+pub use results::{ExperimentResults, Measured, TrialResult};
 pub use search::{UNAVAILABLE, description, settings, trial_folder};
 pub use spec::{
     Algorithm, Assignment, Comparison, ConfigMapSource, ExperimentSpec, Objective, ObjectiveType,

@@ -28,6 +28,7 @@ mod schema;
 pub mod serving;
 mod source;
 mod status;
+pub mod teams;
 pub mod template_copies;
 pub mod tensorboards;
 #[cfg(test)]

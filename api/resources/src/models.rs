@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use muster_apimachinery::{Column, ResourceInfo, Verb};
+use muster_model::is_dns1035_label;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -269,4 +270,20 @@ impl Definition for DataSet {
 fn aliases(model: &Value) -> String {
     let aliases = model["spec"]["aliases"].as_object().into_iter().flatten();
     aliases.map(|(alias, number)| format!("{alias}={number}")).collect::<Vec<_>>().join(",")
+}
+
+/// A text that cannot name a model or an alias.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0:?} cannot be a name or an alias: use at most 63 lower-case letters, digits and '-', \
+     starting with a letter and not ending with '-'"
+)]
+pub struct InvalidName(String);
+
+/// Checks the name of a model or of an alias. An alias cannot be mistaken for a number.
+///
+/// # Errors
+/// If it is not a DNS label that starts with a letter.
+pub fn check_name(name: &str) -> Result<(), InvalidName> {
+    if is_dns1035_label(name) { Ok(()) } else { Err(InvalidName(name.to_owned())) }
 }

@@ -135,7 +135,10 @@ pub use launch::{
 pub use lighthouse::{LighthouseSettings, LighthouseSpec};
 pub use merge::{MergeCheckpoints, MergeOrder, MergePeer, MergeTask};
 pub use metadata::{MetaField, Metadata, ObjectMeta, OwnerReference, controlled_by, owned_by};
-pub use metrics::{Metric, MetricSteps, MetricsFormat, MetricsSource, MetricsSpec, Sample};
+pub use metrics::{
+    EARLIER_ATTEMPT, Metric, MetricSteps, MetricsFormat, MetricsSource, MetricsSpec, Sample,
+    is_of_last_attempt,
+};
 pub use model_pin::ModelPin;
 pub use model_source::{
     HUB_CONTENT, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR, MODEL_SERVER_IMAGE, ModelLocation,

@@ -258,6 +258,15 @@ impl Metric {
     }
 }
 
+/// The number of an extreme that is from an earlier attempt. Reports are numbered from 1.
+pub const EARLIER_ATTEMPT: u64 = 0;
+
+/// Whether the sample with this number is from the last attempt. The others are extremes of earlier
+/// attempts, which have no position among its reports.
+pub fn is_of_last_attempt(sample_number: u64) -> bool {
+    sample_number != EARLIER_ATTEMPT
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,7 +1,7 @@
 //! L2: the commands of `muster` that are clients of a cluster, and what all commands share.
 //!
-//! This crate depends on neither the agent nor the coordinator daemon, so it compiles beside them,
-//! and an edit there does not compile it again.
+//! This crate depends on no daemon, nor on the state machine, the page or the shim. So it compiles
+//! beside them, and an edit there does not compile it again.
 
 pub mod args;
 pub mod broken_streams;
@@ -25,7 +25,7 @@ mod login;
 pub mod node_paths;
 pub mod output;
 mod own_team;
-mod program;
+pub mod program;
 mod project;
 mod prompt;
 mod resolve;

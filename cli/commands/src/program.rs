@@ -4,14 +4,15 @@
 //! (`muster/v1/exec.proto`). The program does not notice when a coordinator or an agent is
 //! replaced.
 
-pub(crate) mod exit_status;
+pub mod exit_status;
 pub(crate) mod raw_mode;
 mod session;
 mod signals;
 mod transport;
 
-pub(crate) use self::signals::{Signals, window};
-pub(crate) use self::transport::Transport;
+pub use self::signals::Signals;
+pub(crate) use self::signals::window;
+pub use self::transport::Transport;
 
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
@@ -31,14 +32,14 @@ use crate::exit::Failure;
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The input and signals that this process forwards to the program.
-pub(crate) struct Input {
+pub struct Input {
     /// Standard input, with an empty piece at its end.
-    pub(crate) stdin: mpsc::Receiver<Vec<u8>>,
-    pub(crate) signals: Signals,
+    pub stdin: mpsc::Receiver<Vec<u8>>,
+    pub signals: Signals,
 }
 
 /// Runs a program until it ends. `timeout`: how long to try to reconnect; `None` is forever.
-pub(crate) async fn run(
+pub async fn run(
     transport: &Transport,
     open: &wire::ExecOpen,
     input: Input,
@@ -150,7 +151,7 @@ pub(crate) fn standard_input() -> mpsc::Receiver<Vec<u8>> {
 
 /// Reads `source` in a separate thread, because reads can block forever. Sends an empty piece at
 /// the end.
-pub(crate) fn input_from(mut source: impl Read + Send + 'static) -> mpsc::Receiver<Vec<u8>> {
+pub fn input_from(mut source: impl Read + Send + 'static) -> mpsc::Receiver<Vec<u8>> {
     let (pieces, input) = mpsc::channel(4);
     std::thread::spawn(move || {
         let mut chunk = [0; 16 << 10];

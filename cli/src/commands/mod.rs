@@ -16,6 +16,7 @@ use muster_commands::commands::{self, Command as ClientCommand, Daemons};
 use muster_commands::exit::{EXIT_USAGE, Failure};
 use muster_commands::output;
 use muster_commands::runtime::client;
+use muster_web::{BrowserGuard, WebProxy};
 
 use self::agent::args::Agent;
 use self::backup::{Backup, Recover, Restore};
@@ -26,7 +27,15 @@ use crate::guesses::{self, Response};
 use crate::help;
 use crate::startup::node_options::measure_caches;
 
-const DAEMONS: Daemons = Daemons { add_agent_flags: Agent::augment_args, measure_caches };
+const DAEMONS: Daemons = Daemons {
+    add_agent_flags: Agent::augment_args,
+    measure_caches,
+    link_to_page: |folder, address, route| Ok(BrowserGuard::open(folder, address)?.link(route)),
+    serve_page: |folder, listener, servers, credentials| {
+        let guard = BrowserGuard::open(folder, listener.local_addr()?)?;
+        Ok(Box::pin(WebProxy::new(guard, servers, credentials).serve(listener)))
+    },
+};
 
 /// Run training jobs, searches, pipelines, model servers and notebooks.
 #[derive(Debug, Parser)]

@@ -16,7 +16,6 @@
 mod admission;
 mod cache;
 mod controller;
-mod experiment_results;
 mod experiments;
 pub mod folder_owners;
 mod foreground;
@@ -45,7 +44,6 @@ mod versions;
 mod warnings;
 
 pub use controller::{Controller, Outcome, View};
-pub use experiment_results::{ExperimentResults, Measured, Trial};
 pub use experiments::{Experiments, WaitReasons};
 pub use jobs::{
     creation, has_default_queue, is_held, known_pod_defaults, known_pod_groups, known_runtimes,
@@ -62,7 +60,7 @@ pub use models::{
 pub use namespaces::Namespaces;
 pub use notebooks::{Activity, IdleNotebook, Notebooks, idle_notebooks};
 pub use notifications::Notifications;
-pub use profiles::{OWNER_BINDING, Profiles, TEAM_GPUS, member_binding, team_gpus};
+pub use profiles::{Profiles, team_gpus};
 pub use question::{Answer, Proposal, Question, Reply};
 pub use quotas::quota_of;
 pub use recurring::{Recurring, TeamRoles, departed_owner};

@@ -18,7 +18,7 @@ use crate::controller::{Controller, Outcome, View};
 use crate::jobs::is_held;
 use crate::quotas::quota_of;
 
-pub use self::parts::{OWNER_BINDING, TEAM_GPUS, member_binding, team_gpus};
+pub use self::parts::team_gpus;
 
 /// How often a profile looks again at an object that is in its way.
 const RETRY_INTERVAL: Millis = Millis(1_000);

@@ -64,8 +64,6 @@ pub struct Runs {
 }
 
 impl Runs {
-    /// The name of the Secret that holds a namespace's bucket endpoint and credentials.
-    pub const STORAGE: &str = storage::SECRET;
     /// The pipeline root that stands for the claim with a namespace's artifacts, where users are
     /// isolated.
     pub const CLAIM_ROOT: &str = storage::CLAIM_ROOT;

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::HeaderValue;
+use muster_client::byte_stream::{BUFFER_BYTES, Outbound, deliver, outbound};
 use muster_model::ObjectKey;
 use muster_model::routes::BackendName;
 use muster_proto::v1::GatewayBytes;
 use muster_proto::v1::gateways_client::GatewaysClient;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_sessions::PeerDialer;
-use muster_sessions::byte_stream::{BUFFER_BYTES, Outbound, deliver, outbound};
 use parking_lot::Mutex;
 use tokio::io::DuplexStream;
 use tokio_util::either::Either;

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use muster_client::{Client, Error};
+use muster_model::is_of_last_attempt;
 use muster_proto::katib::db_manager_server::{DbManager, DbManagerServer};
 use muster_proto::katib::early_stopping_server::EarlyStoppingServer;
 use muster_proto::katib::suggestion_server::{Suggestion, SuggestionServer};
@@ -11,7 +12,6 @@ use muster_proto::katib::{
     ObservationLog, ReportObservationLogReply, ReportObservationLogRequest,
     ValidateAlgorithmSettingsReply, ValidateAlgorithmSettingsRequest,
 };
-use muster_state::is_of_last_attempt;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;

@@ -1,12 +1,13 @@
 //! Experiments, which in Kubeflow Pipelines are groups of runs.
 
 use muster_model::Namespace;
+use muster_uploads::{object_name, set_if_not_empty};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::listing::{ListSchema, page};
 use super::request::{Request, Result, text};
-use super::stored::{EXPERIMENT, RECURRING, RUN, RunSummary, StoredObject, object_name};
+use super::stored::{EXPERIMENT, RECURRING, RUN, RunSummary, StoredObject};
 
 /// The experiment for runs that do not name one.
 const DEFAULT_EXPERIMENT: &str = "Default";
@@ -47,13 +48,6 @@ fn render(experiment: &StoredObject<Spec>, last_run: Option<&str>) -> Value {
     set_if_not_empty(&mut row, "description", &experiment.spec.description);
     set_if_not_empty(&mut row, "namespace", &experiment.key.namespace);
     row
-}
-
-/// Sets a field unless `text` is empty, because protojson omits unset fields.
-pub(super) fn set_if_not_empty(object: &mut Value, field: &str, text: &str) {
-    if !text.is_empty() {
-        object[field] = text.into();
-    }
 }
 
 /// Returns the creation time of the experiment's latest run among `runs`.

@@ -16,10 +16,6 @@ mod service_proxy;
 mod stored;
 mod tasks;
 mod uploads;
-mod versions;
 
-pub use package::{Error as ArchiveError, unpack};
 pub use routes::{is_api_path, respond, serve};
 pub use service_proxy::proxied_target;
-pub use stored::object_name;
-pub use versions::{MAX_NAME_CHARS, NewVersion, next_version_name, pipeline_manifest};

@@ -3,13 +3,14 @@
 use muster_apimachinery::ApiStatus;
 use muster_kinds::ResourceStatus;
 use muster_kinds::pipelines::{RecurringSpec, RecurringStatus};
+use muster_uploads::{object_name, set_if_not_empty};
 use serde_json::{Value, json};
 
-use super::experiments::{self, set_if_not_empty};
+use super::experiments::{self};
 use super::listing::{ListSchema, page};
 use super::request::{Request, Result, field, number, text};
 use super::runs::{common_spec, with_error, with_pipeline};
-use super::stored::{RECURRING, StoredObject, object_name};
+use super::stored::{RECURRING, StoredObject};
 
 const RECURRING_RUNS: ListSchema = ListSchema {
     // The only list key that upstream spells in camel case.

@@ -4,13 +4,14 @@ use muster_apimachinery::ApiStatus;
 use muster_controllers::run_progress;
 use muster_kinds::pipelines::{RunSpec, RunState, RunStatus, VersionReference};
 use muster_kinds::{ResourceStatus, UnreadableStatus};
+use muster_uploads::{object_name, set_if_not_empty};
 use serde_json::{Map, Value, json};
 
-use super::experiments::{self, set_if_not_empty, storage_state};
+use super::experiments::{self, storage_state};
 use super::listing::{ListSchema, page};
 use super::package::combine_specs;
 use super::request::{Request, Result, field, text};
-use super::stored::{RUN, RunSummary, StoredObject, object_name};
+use super::stored::{RUN, RunSummary, StoredObject};
 use super::{tasks, uploads};
 
 /// How much of a display name becomes part of the name of a run.

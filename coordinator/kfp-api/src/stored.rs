@@ -10,10 +10,10 @@ use muster_apiserver::{
 use muster_kinds::{Resource, UnreadableStatus, rfc3339};
 use muster_model::{Namespace, ObjectKey, Timestamp, Uid, owned_by};
 use muster_state::{Object, State};
+use muster_uploads::API_VERSION;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::request::{Request, Result};
 
@@ -43,9 +43,8 @@ pub(super) struct Kind {
 pub(super) const RUN: Kind = kind("muster.dev/v1", "PipelineRun", "run");
 pub(super) const EXPERIMENT: Kind = kind("muster.dev/v1", "PipelineExperiment", "experiment");
 pub(super) const RECURRING: Kind = kind("muster.dev/v1", "RecurringRun", "recurring run");
-pub(super) const PIPELINE: Kind = kind("pipelines.kubeflow.org/v2beta1", "Pipeline", "pipeline");
-pub(super) const VERSION: Kind =
-    kind("pipelines.kubeflow.org/v2beta1", "PipelineVersion", "pipeline version");
+pub(super) const PIPELINE: Kind = kind(API_VERSION, "Pipeline", "pipeline");
+pub(super) const VERSION: Kind = kind(API_VERSION, "PipelineVersion", "pipeline version");
 
 const fn kind(api_version: &'static str, kind: &'static str, noun: &'static str) -> Kind {
     Kind { api_version, kind, noun }
@@ -269,32 +268,4 @@ pub(super) fn in_namespace<S: DeserializeOwned>(
     let objects = state.objects_in(&kind.resource()?.info().qualified(), namespace.as_str());
     // An unreadable object must not fail the list. A request for the object itself says why.
     Ok(objects.filter_map(|(key, object)| read(key, object).ok()))
-}
-
-/// Derives a valid object name from an arbitrary display name, deterministically.
-pub fn object_name(display_name: &str) -> String {
-    let sanitize = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-    let name: String = display_name.chars().map(sanitize).take(40).collect();
-    let name = name.trim_matches('-');
-    if name == display_name {
-        return name.to_owned();
-    }
-    let hash = format!("{:016x}", xxh3_64(display_name.as_bytes()));
-    format!("{name}-{}", &hash[..8]).trim_start_matches('-').to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn objects_are_called_after_what_people_say() {
-        assert_eq!(object_name("mnist-2"), "mnist-2");
-        let names = ["Mnist 2", "mnist 2", "é", &"x".repeat(90)].map(object_name);
-        for name in &names {
-            assert!(name.len() < 50 && muster_model::is_dns1123_subdomain(name), "{name}");
-        }
-        assert_ne!(names[0], names[1]);
-        assert!(names[0].starts_with("mnist-2-"));
-    }
 }

@@ -7,7 +7,7 @@ use muster_pipelines::{Attempt, StepId, TaskProgress, TaskState};
 use muster_state::State;
 use serde_json::{Map, Value, json};
 
-use super::experiments::set_if_not_empty;
+use muster_uploads::set_if_not_empty;
 
 /// Returns one entry per task, including the tasks inside loops and conditions.
 pub(super) fn details(

@@ -12,15 +12,16 @@ use muster_kinds::UnreadableStatus;
 use muster_kinds::pipelines::{Package, VersionReference};
 use muster_model::Namespace;
 use muster_pipelines::Pipeline;
+use muster_uploads::{
+    MAX_NAME_CHARS, object_name, set_if_not_empty, set_version_contents, version_object_name,
+};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::experiments::set_if_not_empty;
 use super::listing::{ListSchema, page};
 use super::package::{self, combine_specs};
 use super::request::{Request, Result, field, text};
-use super::stored::{IgnoredSpec, PIPELINE, StoredObject, VERSION, object_name};
-use super::versions::{MAX_NAME_CHARS, set_version_contents, version_object_name};
+use super::stored::{IgnoredSpec, PIPELINE, StoredObject, VERSION};
 
 const PIPELINES: ListSchema = ListSchema {
     key: "pipelines",

@@ -17,63 +17,18 @@ use muster_kinds::pipelines::RUNS;
 use muster_model::JobId;
 use muster_model::observation::Input;
 use muster_model::run_record::{Code, LeftOut};
+use muster_runs::comparison::{Comparison, Row, RunName, Section};
+use muster_runs::settings::Given;
 use muster_state::State;
-use serde::{Deserialize, Serialize};
 
-pub use self::across::{ForeignRun, compare_across};
-pub use self::code::{CodeChanges, FileChange};
-use crate::settings::{self, Given, Source};
+pub use self::across::compare_across;
+use crate::settings::{self, Source};
 use crate::text::truncate_text;
 
-/// What differs between runs.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Comparison {
-    pub runs: Vec<RunName>,
-    pub different: Vec<Row>,
-    pub equal: Vec<Row>,
-    /// The changes from the code of the first run to that of each other one.
-    pub code: Vec<CodeChanges>,
-    /// What cannot be compared, and why.
-    pub notes: Vec<String>,
-}
-
-/// A job or a pipeline run.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct RunName {
-    pub kind: String,
-    pub namespace: String,
-    pub name: String,
-}
-
-impl RunName {
-    pub fn of(subject: &Subject) -> Self {
-        let kind = subject.kind().to_owned();
-        Self { kind, namespace: subject.namespace.to_string(), name: subject.name.clone() }
-    }
-}
-
-/// One value of all runs.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Row {
-    pub section: Section,
-    pub name: String,
-    /// The value in each run, if it has one.
-    pub values: Vec<Option<String>>,
-}
-
-/// A group of rows. Causes come before results.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Section {
-    Command,
-    Parameters,
-    Inputs,
-    Variables,
-    Data,
-    Code,
-    Environment,
-    Packages,
-    Results,
-    Curves,
+/// Returns the name of a job or a pipeline run in a comparison.
+pub fn run_name(subject: &Subject) -> RunName {
+    let kind = subject.kind().to_owned();
+    RunName { kind, namespace: subject.namespace.to_string(), name: subject.name.clone() }
 }
 
 /// What is compared of one run.
@@ -105,7 +60,7 @@ struct Facts {
 impl Facts {
     fn new(subject: &Subject) -> Self {
         Self {
-            run: RunName::of(subject),
+            run: run_name(subject),
             values: Vec::new(),
             versions: BTreeMap::new(),
             inputs: BTreeMap::new(),

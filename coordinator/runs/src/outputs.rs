@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_model::observation::Output;
 use muster_model::{JobId, NodeId};
-pub use muster_outputs::in_place::{Custody, Entry};
+use muster_outputs::in_place::{Custody, Entry};
 use muster_sessions::AgentCalls;
 use muster_state::{Job, NodePhase, State};
 

@@ -14,7 +14,7 @@ use muster_model::{
 use muster_state::{Job, State};
 use serde_json::Value;
 
-use crate::configuration::RESUME_FROM_VARIABLE;
+use muster_runs::configuration::RESUME_FROM_VARIABLE;
 
 /// Paths below these are no inputs of a program.
 const SYSTEM_FOLDERS: [&str; 5] = ["/bin", "/dev", "/proc", "/sys", "/usr"];

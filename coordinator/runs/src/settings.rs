@@ -1,7 +1,6 @@
 //! Finds the settings that differ between runs: those that their programs have parsed, and those in
 //! their JSON, YAML and TOML files.
 
-mod given;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -20,14 +19,13 @@ use muster_model::run_summary::REPEATS;
 use muster_model::secrets::{asterisks, value_without_secrets};
 use muster_model::threads::CHOSEN_THREADS_VARIABLE;
 use muster_model::{EnvVar, JobId, JobKey, JobName, Namespace, ObjectMeta};
+use muster_runs::parameters;
+use muster_runs::settings::{Given, setting_text};
 use muster_state::{Job, Owned, State};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-pub(crate) use self::given::is_same_value;
-pub use self::given::{Given, covers, is_same_name, parsed_option, without_file_value};
 use crate::access::{readable_code, require_access};
-use crate::parameters;
 use crate::record::measured_role;
 
 /// A larger file holds data, such as a vocabulary.
@@ -136,12 +134,6 @@ impl Settings {
         let text = |name, value| setting_text(value, self.uncertain.contains(name));
         self.values.iter().map(move |(name, value)| (name.as_str(), text(name, value)))
     }
-}
-
-/// Formats the value of a setting for a table.
-pub fn setting_text(value: &Value, is_uncertain: bool) -> String {
-    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    if is_uncertain { text + "?" } else { text }
 }
 
 /// Returns the newest jobs that are no trials or steps.

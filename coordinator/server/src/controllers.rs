@@ -12,7 +12,6 @@ use muster_controllers::{
     Recurring, Runs, Task, Tensorboards, Trials,
 };
 use muster_driver::{Clock, Driver, DriverError};
-use muster_katib::{stopping_rules, suggest};
 use muster_model::{ObjectKey, Reason, Timestamp};
 use muster_sessions::{AgentCalls, Tunnels};
 use muster_state::State;
@@ -21,6 +20,7 @@ use tracing::{debug, warn};
 
 use crate::artifacts::{all_exist, is_complete};
 use crate::checks::run_preflights;
+use crate::katib::{self, stopping_rules, suggest};
 use crate::notebook_activity::activity;
 use crate::webhooks::Webhooks;
 
@@ -200,7 +200,7 @@ async fn ask(
     Answered { object, question, answer }
 }
 
-fn unavailable(error: muster_katib::Error) -> Answer {
+fn unavailable(error: katib::Error) -> Answer {
     Answer::Unavailable(error.to_string())
 }
 

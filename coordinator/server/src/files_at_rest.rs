@@ -7,7 +7,8 @@ use std::{fs, io};
 use muster_apiserver::subject::Subject;
 use muster_driver::{DiskError, StoppedMember};
 use muster_folders::Store;
-use muster_runs::comparison::{self, Comparison, ForeignRun};
+use muster_run_records::comparison::{self};
+use muster_runs::comparison::{Comparison, ForeignRun};
 use thiserror::Error;
 
 use crate::caches::FOLDERS_DIRECTORY;
@@ -103,7 +104,7 @@ pub fn compare_across(runs: Vec<ForeignRun>, scratch: &Path) -> Result<Compariso
 
         let subject = Subject::new(&name.kind, &name.namespace, &name.name).map_err(refused)?;
         let job = subject.job(&state).map_err(refused)?;
-        if let Some(code) = muster_runs::record::code_of(&state, job) {
+        if let Some(code) = muster_run_records::record::code_of(&state, job) {
             copy_code(&data.join(FOLDERS_DIRECTORY), code, &store)?;
         }
         stored.push((run, state));

@@ -23,6 +23,7 @@ mod grpc;
 mod http;
 mod idle;
 mod idle_replicas;
+mod katib;
 mod leader;
 mod lighthouses;
 mod metrics;

@@ -39,7 +39,7 @@ impl Overview {
         let mut all = Vec::new();
         for namespace in BTreeSet::from_iter(current.chain(archived)) {
             let jobs = selection::runs(&state, namespace, "", None).ids;
-            let runs = muster_runs::list(&state, &Caller::Owner, &jobs, None)?;
+            let runs = muster_run_records::list(&state, &Caller::Owner, &jobs, None)?;
             all.extend(runs.into_iter().map(|run| (namespace.clone(), run)));
         }
         Ok(all)

@@ -5,7 +5,6 @@
 //! agents for logs, files, programs, ports and answers. The daemon authenticates agents and runs
 //! their gRPC service.
 
-pub mod byte_stream;
 mod calls;
 pub mod convert;
 mod dial;

@@ -104,7 +104,6 @@ pub use finishing::IDLE_LIMIT;
 pub use health::{ActiveFault, GangHealth, MatchedFault};
 pub use level::{Feature, Level};
 pub use manifest::parse as parse_manifest;
-pub use metrics::is_of_last_attempt;
 pub use outputs::{OutputHolder, OutputHolders};
 pub use owners::{Owned, OwnedIndex};
 pub use people::{

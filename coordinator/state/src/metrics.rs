@@ -5,19 +5,10 @@
 //! extremes then count in every later report. The curves are not joined, because a program may
 //! continue, start over, or write to a file that still has its earlier values.
 
-use muster_model::{JobId, Metric, ReplicaId, Sample, Uid};
+use muster_model::{EARLIER_ATTEMPT, JobId, Metric, ReplicaId, Sample, Uid};
 
 use crate::draft::Draft;
 use crate::state::State;
-
-/// The number of an extreme that is from an earlier attempt. Reports are numbered from 1.
-const EARLIER_ATTEMPT: u64 = 0;
-
-/// Whether the sample with this number is from the last attempt. The others are extremes of earlier
-/// attempts, which have no position among its reports.
-pub fn is_of_last_attempt(sample_number: u64) -> bool {
-    sample_number != EARLIER_ATTEMPT
-}
 
 impl State {
     /// Whether a job has started again after it had reported metrics. The numbers of its reports
@@ -73,6 +64,7 @@ fn inherit(own: &mut Option<Sample>, earlier: Option<&Sample>, is_beyond: fn(&f6
 #[cfg(test)]
 mod tests {
     use muster_model::Timestamp;
+    use muster_model::is_of_last_attempt;
 
     use super::*;
 

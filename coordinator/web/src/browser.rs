@@ -19,11 +19,9 @@ use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_apiserver::{UntrustedOrigin, check_host, name_suffix, own_socket};
 use muster_driver::Clock;
 use muster_model::{Millis, Timestamp};
-use muster_trust::{Seed, exists, read_private, write_private};
+use muster_trust::{PAGE_KEY_FILE, Seed, read_private, write_private};
 use parking_lot::Mutex;
 use ring::hmac;
-
-const KEY_FILE: &str = "web.key";
 
 /// The purpose and lifetime of a signed token.
 #[derive(Clone, Copy)]
@@ -113,7 +111,7 @@ impl BrowserGuard {
     /// # Errors
     /// When the key cannot be written.
     pub fn open(folder: &Path, address: SocketAddr) -> io::Result<Self> {
-        let path = folder.join(KEY_FILE);
+        let path = folder.join(PAGE_KEY_FILE);
         let new = BASE64.encode(Seed::random().expose());
         // A key that is damaged or readable by others is replaced, which only invalidates existing
         // sessions.
@@ -127,11 +125,6 @@ impl BrowserGuard {
     fn new(key: &str, address: SocketAddr) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
         Self { key, address, started: Clock.now(), used: Mutex::default() }
-    }
-
-    /// Returns whether `folder` has a key. Coordinators without a web page do not create one.
-    pub fn has_key(folder: &Path) -> bool {
-        exists(&folder.join(KEY_FILE))
     }
 
     /// Returns a single-use login link that redirects to the route `page`.

@@ -10,7 +10,7 @@ use muster_apiserver::response::{HttpResponse, driver_status};
 use muster_apiserver::{Caller, RestContext};
 use muster_folders::Store;
 use muster_folders::tree::chunks::write_stream;
-use muster_runs::access::{readable_code, require_access};
+use muster_run_records::access::{readable_code, require_access};
 
 use super::artifact::attachment;
 use super::subject::{Result, Subject, internal, not_found};

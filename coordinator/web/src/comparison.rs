@@ -6,8 +6,8 @@ use muster_apiserver::{Caller, RestContext};
 use muster_controllers::RunProgress;
 use muster_folders::Store;
 use muster_model::Uid;
-use muster_runs::comparison::{RunName, compare};
-use muster_runs::pipeline_values::{PLOTTED_METADATA, progress_of, task_label};
+use muster_run_records::comparison::{compare, run_name};
+use muster_run_records::pipeline_values::{PLOTTED_METADATA, progress_of, task_label};
 use serde_json::{Map, Value, json};
 
 use super::run;
@@ -38,7 +38,7 @@ pub(super) async fn of_jobs(
             subject.require(&caller, "get").map_err(|_| {
                 ApiStatus::new(StatusReason::Forbidden, format!("You may not see the run {uid}."))
             })?;
-            runs.push(RunName::of(&subject));
+            runs.push(run_name(&subject));
         }
         Ok(json!(compare(state, &caller, &runs, Some(&store))?))
     });
@@ -57,7 +57,7 @@ pub(super) fn side_by_side(view: View<'_>, subject: &Subject) -> Result<Option<V
     let mut rows = Vec::new();
     let mut drawn = Vec::new();
     for run in [subject].into_iter().chain(&others) {
-        names.push(RunName::of(run));
+        names.push(run_name(run));
         rows.push(run::row(view, &run.key(), run.object(view.state)?));
         drawn.push(plots(&progress_of(view.state, run)?));
     }

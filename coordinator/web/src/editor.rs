@@ -180,7 +180,7 @@ async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'sta
 /// `component.yaml` of Kubeflow Pipelines 1.
 fn read_file(bytes: &[u8]) -> Value {
     let refusal = |reason: String| json!({"problems": [Finding::error(truncate_text(&reason))]});
-    let text = match muster_kfp_api::unpack(bytes) {
+    let text = match muster_uploads::unpack(bytes) {
         Ok(text) => text,
         Err(error) => return refusal(error.to_string()),
     };

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use muster_apiserver::Reader;
-use muster_controllers::{ExperimentResults, Trial};
 use muster_driver::Clock;
-use muster_kinds::experiments::{ConditionType, ExperimentStatus, Observed, TRIALS, TrialStatus};
+use muster_kinds::experiments::{
+    ConditionType, ExperimentResults, ExperimentStatus, Observed, TRIALS, TrialResult, TrialStatus,
+};
 use muster_kinds::timestamp;
 use muster_model::{JobId, ObjectKey, Timestamp};
 use muster_state::{Job, Object, Owned, OwnedIndex};
@@ -39,7 +40,7 @@ struct Progress {
 #[derive(Clone, Copy)]
 struct ListedTrial<'t> {
     number: usize,
-    trial: &'t Trial,
+    trial: &'t TrialResult,
     progress: Progress,
 }
 

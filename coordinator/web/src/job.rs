@@ -54,8 +54,8 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         })
     });
 
-    let record =
-        muster_runs::describe(view.state, view.caller, job, view.folders).map_err(internal)?;
+    let record = muster_run_records::describe(view.state, view.caller, job, view.folders)
+        .map_err(internal)?;
     let progress = view.state.status(job.id).and_then(|status| status.progress.as_ref());
     let sees_logs = subject.require_logs(view.caller).is_ok();
     Ok(json!({
@@ -79,7 +79,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "comparable": training::comparable(view, job),
         "utilization": if may_list("Pod") { utilization(view, job) } else { None },
         "seesOutputs": super::outputs::may_exist(view.state, job)
-            && muster_runs::access::require_access(view.caller, job).is_ok(),
+            && muster_run_records::access::require_access(view.caller, job).is_ok(),
         "seesLogs": sees_logs,
         "findings": sees_logs.then(|| progress::findings(view, job)),
         "positions": sees_logs.then(|| progress::ranks(view, job)),

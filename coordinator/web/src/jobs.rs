@@ -116,7 +116,7 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
         restarts: summary.restarts,
         since: status.completed.unwrap_or(gang.since),
         started: if gang.opened.is_some() || status.completed.is_some() {
-            status.started.map(|active| muster_runs::start_time(job, gang, active))
+            status.started.map(|active| muster_run_records::start_time(job, gang, active))
         } else {
             None
         },

@@ -28,7 +28,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
 
     let step = |path: &str| {
         let task = progress.tasks.iter().find(|task| task.path == path);
-        json!({"path": path, "label": task.map(muster_runs::pipeline_values::task_label), "phase": task.map(|it| it.state)})
+        json!({"path": path, "label": task.map(muster_run_records::pipeline_values::task_label), "phase": task.map(|it| it.state)})
     };
     let row = |history: &ArtifactHistory<'_>| {
         let id = Some(&history.artifact.id);

@@ -3,25 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_controllers::OWNER_BINDING;
-use muster_model::ObjectMeta;
+use muster_kinds::teams::role_of_binding;
 use serde_json::{Value, json};
 
 use super::view::{View, parse_object, truncate_text};
-
-/// Returns Muster's name for the role that a RoleBinding or a ClusterRoleBinding gives.
-pub fn role_of_binding(binding: &Value) -> &str {
-    let is_cluster_wide = binding["kind"] == "ClusterRoleBinding";
-    match binding["roleRef"]["name"].as_str().unwrap_or_default() {
-        _ if !is_cluster_wide && binding.name() == OWNER_BINDING => "owner",
-        "cluster-admin" if is_cluster_wide => "admin",
-        // Bound in the whole cluster, `admin` gives no more than `edit`.
-        "admin" | "kubeflow-admin" if is_cluster_wide => "editor",
-        "edit" | "kubeflow-edit" => "editor",
-        "view" | "kubeflow-view" => "viewer",
-        other => other.trim_start_matches("kubeflow-"),
-    }
-}
 
 /// Lists the users and groups of the namespaces whose role bindings the user may list.
 pub(super) fn list(view: View<'_>) -> Value {

@@ -9,8 +9,8 @@ use muster_apiserver::{Caller, RestContext};
 use muster_folders::outputs::{self, JobNodes, Listing, Rivals, Row};
 use muster_model::JobId;
 use muster_model::observation::OtherRuns;
-use muster_runs::access::require_access;
-use muster_runs::outputs::Entry;
+use muster_outputs::in_place::Entry;
+use muster_run_records::access::require_access;
 use muster_state::{Job, State};
 use serde_json::json;
 use tokio::sync::Semaphore;
@@ -59,7 +59,7 @@ pub(super) async fn list(context: &RestContext, caller: &Caller, query: &Query) 
     // A deletion leaves the user's folders alone, and takes along only the copies of their files.
     let mut only_copies = Vec::new();
     if query.flag("deletion") {
-        only_copies = muster_runs::outputs::current(&state, &context.calls, job).await;
+        only_copies = muster_run_records::outputs::current(&state, &context.calls, job).await;
         only_copies.retain(Entry::may_be_only_copy);
     } else {
         nodes = nodes.with_files_in_place();

@@ -8,21 +8,18 @@ use muster_apiserver::response::driver_status;
 use muster_apiserver::{Caller, RestContext, audit};
 use muster_controllers::pipeline_version;
 use muster_driver::Clock;
-use muster_kinds::UnreadableStatus;
 use muster_kinds::pipelines::{RUNS, RecurringSpec, RecurringStatus, VERSIONS, VersionSpec};
-use muster_kinds::timestamp;
+use muster_kinds::{UnreadableStatus, timestamp};
 use muster_model::{ObjectKey, Timestamp, Uid};
 use muster_pipelines::{ParameterSpec, Pipeline, Schedule, read_value};
 use muster_state::{Object, OwnedIndex, State};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::graph;
-use super::results;
 use super::run::{self, BriefSpec};
 use super::subject::{Result, Subject, is_allowed, not_found};
-use super::submit;
 use super::view::{PAGE_ROWS, View, row_with_status, status_of, truncate_text};
+use super::{graph, results, submit};
 
 /// How many of the newest runs are searched for those of a pipeline.
 const MAX_SEARCHED_RUNS: usize = 1000;
@@ -352,7 +349,7 @@ pub(super) fn schedule_page(view: View<'_>, subject: &Subject) -> Result {
         "schedule": schedule_row(view, &subject.key(), object),
         "uploaded": uploaded,
         "nextTimes": next_times,
-        "parameters": muster_runs::pipeline_values::used_parameters(&spec),
+        "parameters": muster_run_records::pipeline_values::used_parameters(&spec),
         "graph": Pipeline::read(&spec.pipeline_spec).ok().as_ref().map(graph::steps),
         "runs": results::runs(view, &runs),
         "overlay": results::overlay(view),

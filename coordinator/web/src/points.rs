@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::fmt::Write as _;
 
 use axum::body::Body;
 use futures_util::StreamExt as _;
@@ -10,16 +9,14 @@ use futures_util::stream::{self, BoxStream};
 use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::response::{self, HttpResponse, driver_status};
 use muster_apiserver::{Caller, RestContext};
-use muster_model::csv_line;
 use muster_proto::v1::CurvePoints;
+use muster_runs::curves::{CURVE_CSV_HEADER, curve_csv_rows};
 use muster_sessions::{CurveDetail, CurvePiece, CurveQuery, CurveSource};
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject};
 use super::training::point_json;
 
-/// The first line of a file with [`curve_csv_rows`].
-pub const CURVE_CSV_HEADER: &str = "job,name,axis,step,value,wall_time";
 /// Limit for the points in one JSON response.
 const MAX_THINNED_POINTS: u64 = 100_000;
 const MAX_REPORTED_GAPS: usize = 3;
@@ -113,41 +110,4 @@ fn csv_body(job: String, pieces: BoxStream<'static, CurvePiece>) -> Body {
     });
     let text = stream::iter([format!("{CURVE_CSV_HEADER}\n")]).chain(rows);
     Body::from_stream(text.map(Ok::<_, Infallible>))
-}
-
-/// Formats points as lines of CSV. A point from a summary has no time.
-pub fn curve_csv_rows(job: &str, points: &CurvePoints) -> String {
-    let prefix = csv_line(&[job.into(), points.name.as_str().into(), points.axis.as_str().into()]);
-    let mut text = String::new();
-    for (index, (step, value)) in points.steps.iter().zip(&points.values).enumerate() {
-        // Unlike `Display`, `Debug` uses an exponent for very small and large numbers.
-        let _ = write!(text, "{prefix},{step},{value:?},");
-        if let Some(time) = points.times_ms.get(index) {
-            let _ = write!(text, "{}.{:03}", time / 1000, time % 1000);
-        }
-        text.push('\n');
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_is_never_a_formula_and_values_keep_their_digits() {
-        let points = CurvePoints {
-            name: "=1+1,\"<b>\"".into(),
-            axis: "step".into(),
-            steps: vec![1, 2],
-            values: vec![-1.234_567_890_123e-9, f64::NAN],
-            times_ms: vec![1_700_000_000_005],
-            means: Vec::new(),
-        };
-        let prefix = r#"train,"'=1+1,""<b>""",step"#;
-        assert_eq!(
-            curve_csv_rows("train", &points),
-            format!("{prefix},1,-1.234567890123e-9,1700000000.005\n{prefix},2,NaN,\n")
-        );
-    }
 }

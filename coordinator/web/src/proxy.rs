@@ -14,6 +14,7 @@ use http::{Method, StatusCode};
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_apiserver::body;
 use muster_apiserver::response::HttpResponse;
+use muster_client::NotebookProxy;
 use muster_trust::Credentials;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
@@ -23,7 +24,6 @@ use tonic::{Code, Status};
 use tower_service::Service;
 
 use super::browser::BrowserGuard;
-use super::notebook_proxy::NotebookProxy;
 use super::subject::Result;
 use super::{notebook, site, streams};
 

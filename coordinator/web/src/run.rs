@@ -8,7 +8,7 @@ use muster_kinds::pipelines::{RunSpec, RunState, RunStatus, VersionReference};
 use muster_kinds::timestamp;
 use muster_model::{ObjectKey, Uid};
 use muster_pipelines::{Artifact, Pipeline, TaskProgress, TaskState};
-use muster_runs::pipeline_values::{
+use muster_run_records::pipeline_values::{
     PLOTTED_METADATA, display_named_value, display_values, parameters_of, task_label,
 };
 use muster_state::{Job, Object, Owned};
@@ -17,11 +17,10 @@ use serde_json::{Value, json};
 
 use super::comparison::side_by_side;
 use super::lineage::type_name;
-use super::results;
 use super::subject::{Result, Subject};
 use super::task_origins::Origins;
 use super::view::{PAGE_ROWS, View, row_with_status, truncate_text};
-use super::{artifact, graph, jobs, log, training};
+use super::{artifact, graph, jobs, log, results, training};
 
 /// The spec of a run, pipeline, version or schedule, without the large compiled pipeline.
 #[derive(Default, Deserialize)]

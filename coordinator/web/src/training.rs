@@ -112,7 +112,7 @@ pub(super) fn point_json(step: u64, value: f64) -> Value {
 pub(super) fn metric_curves(metrics: &[Metric]) -> Map<String, Value> {
     let curve = |metric: &Metric| {
         let extremes = [&metric.min, &metric.max].into_iter().flatten();
-        let extremes = extremes.filter(|sample| muster_state::is_of_last_attempt(sample.number));
+        let extremes = extremes.filter(|sample| muster_model::is_of_last_attempt(sample.number));
         let mut samples: Vec<_> =
             metric.curve.iter().chain(extremes).chain([&metric.latest]).collect();
         samples.sort_by_key(|sample| sample.number);

@@ -10,7 +10,7 @@ use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::{
     EventId, MetaField, Namespace, ObjectKey, ObjectMeta, Resources, RoleSpec, Severity, Uid,
 };
-pub(super) use muster_runs::text::truncate_text;
+pub(super) use muster_run_records::text::truncate_text;
 use muster_sessions::traffic::Traffic;
 use muster_state::{Object, Owned, State};
 use parking_lot::Mutex;

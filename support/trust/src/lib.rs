@@ -56,7 +56,11 @@ pub use loopback::Loopback;
 pub use public_url::{PublicUrl, PublicUrlError};
 pub use renewal::{Error as RenewalError, ProvenCertificate, RenewalProof};
 pub use site::{SiteCertificates, SiteError, SiteFiles, SiteStatus};
-pub use socket::{Socket, socket_of};
+pub use socket::{Socket, UntrustedOrigin, is_own_connection, own_socket, socket_of};
 pub use subject::{Error as SubjectError, Issuance, Subject};
 pub use tls::{crypto_provider, external_client, install_crypto_provider};
 pub use token::{Error as TokenError, JoinToken, Secret, Seed, TokenHash, UserToken};
+
+/// The file with the key that signs the links and sessions of the web page. A coordinator without
+/// a page does not create it.
+pub const PAGE_KEY_FILE: &str = "web.key";

@@ -1,13 +1,6 @@
 //! How GPUs and their MIG slices are numbered, and what NVIDIA's container toolkit calls them.
 
-/// Larger than the number of cards in a host and of slices in a card.
-const SLICE_INDEX_BASE: u32 = 100;
-
-/// Returns the index of a MIG slice. It is above all card indices, and stable as long as the card's
-/// partitioning is.
-pub fn slice_number(card: u32, slice: u32) -> u32 {
-    SLICE_INDEX_BASE * (card + 1) + slice
-}
+use muster_host::gpus::SLICE_INDEX_BASE;
 
 /// Returns the name of a GPU in NVIDIA's container toolkit.
 pub(crate) fn toolkit_name(index: u32) -> String {
@@ -19,6 +12,8 @@ pub(crate) fn toolkit_name(index: u32) -> String {
 
 #[cfg(test)]
 mod tests {
+    use muster_host::gpus::slice_number;
+
     use super::*;
 
     #[test]

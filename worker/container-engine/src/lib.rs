@@ -17,5 +17,4 @@ pub use command::{CommandError, CommandOutput};
 pub use container::{ContainerStatus, Output};
 pub use engine::{Engine, is_listening, sockets};
 pub use exec::Program;
-pub use gpu::slice_number;
 pub use image::{Image, PullError};

@@ -13,10 +13,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use muster_agent_core::training::{CopierOrder, CopierReport};
+use muster_host::socket;
 use muster_model::copies::{Committed, CopiesReport, FirstCopier};
 use muster_model::{Ack, CheckpointId, Shards, host_of};
 use muster_service::Backoff;
-use muster_shim::machine::socket;
 use muster_trust::Group;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt as _, BufReader};

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use muster_shim::record::AmdDevices;
+use muster_host::gpus::AmdDevices;
 use rustix::io::Errno;
 
 use super::topology::{entries, file_name, read_text};

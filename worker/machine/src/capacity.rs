@@ -8,9 +8,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_host::cgroup;
 use muster_model::annotations::GPU_SHARING;
 use muster_model::{CudaVersion, GpuVendor, ResourceName, Resources};
-use muster_shim::machine::cgroup;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 use thiserror::Error;

@@ -73,7 +73,7 @@ pub fn diagnose(environments: &Path) -> Vec<Finding> {
 /// Checks that jobs can run the programs and libraries that they get in a data directory.
 pub fn check_data_directory(data: &Path) -> Option<Finding> {
     let existing = data.ancestors().find(|path| path.exists())?;
-    muster_shim::machine::programs::is_on_noexec_mount(existing).then(|| {
+    muster_host::programs::is_on_noexec_mount(existing).then(|| {
         Check("data-dir").warning(
             format!(
                 "{} is mounted with noexec, so jobs cannot run the scripts of a sent folder",

@@ -3,9 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use muster_engine::slice_number;
+use muster_host::gpus::{Card, slice_number};
 use muster_model::CudaVersion;
-use muster_shim::record::Card;
 use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::structs::device::CudaComputeCapability;
 use nvml_wrapper::{Device, Nvml};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_agent_core::launch::value_of;
+use muster_host::gpus::{AmdDevices, Card};
 use muster_model::{GpuVendor, InvalidSwitch, ResourceName, Resources, Topology, parse_switch};
-use muster_shim::record::{AmdDevices, Card};
 
 use super::amd::{self, AmdGpu};
 use super::capacity::Machine;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use muster_shim::machine::cgroup;
-use muster_shim::machine::processes::ticks_to_duration;
+use muster_host::cgroup;
+use muster_host::processes::ticks_to_duration;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 

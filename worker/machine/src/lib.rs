@@ -27,7 +27,7 @@ pub use gpu_offer::gpu_isolation_setting;
 pub use gpu_offer::{GpuOffer, PREFERRED_GPUS_VARIABLE};
 pub use idle_cores::IdleTime;
 pub use interface::network_variables;
-pub use muster_shim::machine::cgroup::Options as CgroupOptions;
+pub use muster_host::cgroup::Options as CgroupOptions;
 pub use name::{default_node_name, node_name_of};
 pub use overrides::{Overrides, OverridesError};
 pub use topology::topology;

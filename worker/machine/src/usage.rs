@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use muster_shim::machine::processes::{ProcessUsage, ticks_to_duration};
+use muster_host::processes::{ProcessUsage, ticks_to_duration};
 
 /// Returns the CPU time used since boot and the memory in use. Values that cannot be read are 0.
 pub fn used() -> ProcessUsage {

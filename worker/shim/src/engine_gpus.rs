@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use muster_agent_core::launch::{value_of, visibility_variables};
+use muster_host::gpus::{IMEX_CHANNELS, has_devices};
 use muster_model::GpuVendor;
 
 use crate::mounts::gang_gpus;
@@ -17,9 +18,6 @@ pub(crate) const PEER_GPUS_VARIABLE: &str = "MUSTER_PEER_GPUS";
 /// The files that NVIDIA's container toolkit leaves out by default: the channels for NVLink between
 /// nodes, and GDRCopy.
 const NVIDIA_FILES: [&str; 2] = [IMEX_CHANNELS, "/dev/gdrdrv"];
-
-/// The folder of the IMEX channels.
-pub const IMEX_CHANNELS: &str = "/dev/nvidia-caps-imex-channels";
 
 /// What an engine has to provide.
 #[derive(Debug, Default)]
@@ -54,14 +52,6 @@ impl EngineGpus {
             devices.push(AmdDevices::DRIVER_FILE.into());
         }
         Self { nvidia: Vec::new(), devices }
-    }
-}
-
-/// Whether `path` is a file, or a folder that is not empty. An engine refuses an empty one.
-pub fn has_devices(path: &Path) -> bool {
-    match path.read_dir() {
-        Ok(mut entries) => entries.next().is_some(),
-        Err(_) => path.exists(),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::value_of;
+use muster_host::paths::names_file_in;
 use muster_model::SecurityContext;
 
 use crate::record::{ImagePlan, Launch};
@@ -50,12 +51,6 @@ pub(super) fn directory(image: &ImagePlan, argv: &[String]) -> PathBuf {
     let has = |folder: &Path| names_file_in(folder, argv);
     let submitted = image.submit_dir.as_ref().filter(|folder| has(folder) && !has(&image_dir));
     submitted.cloned().unwrap_or(image_dir)
-}
-
-/// Whether any of `words` is the relative path of a file in `folder`.
-pub fn names_file_in(folder: &Path, words: impl IntoIterator<Item = impl AsRef<str>>) -> bool {
-    let mut relative = words.into_iter().filter(|word| !word.as_ref().starts_with(['/', '-']));
-    relative.any(|word| folder.join(word.as_ref()).is_file())
 }
 
 /// Sets `PATH` and `HOME` if they are unset.

@@ -16,12 +16,10 @@ mod exception;
 mod exec;
 mod failure;
 mod files;
-pub mod frame;
 mod gpu_probe;
 mod hosts;
 mod image;
 mod imports;
-pub mod installed;
 mod keeper;
 pub mod kernels;
 mod lease;
@@ -35,7 +33,6 @@ mod mounts;
 pub mod mpi;
 pub mod nccl_config;
 mod network;
-pub mod originals;
 mod output;
 mod ports;
 pub mod private_ports;
@@ -66,12 +63,11 @@ pub mod watch;
 
 pub use curves::points::PointReader;
 pub use failure::Failure;
-pub use image::names_file_in;
 pub use mounts::{
-    can_get_files_back, gets_named_folders_back, has_own_tmp, is_placeholder,
-    is_shared as is_shared_file_system, named_below, named_entries, own_home, own_outside,
-    own_project, own_tmp, own_var_tmp, without_parent_steps,
+    can_get_files_back, gets_named_folders_back, has_own_tmp, is_placeholder, named_below,
+    named_entries, own_home, own_outside, own_project, own_tmp, own_var_tmp,
 };
+pub use muster_host::{frame, installed, originals};
 pub use network::{Network, NetworkError, PushedMetric};
 pub use probe::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT, last_line};
 pub use program::is_python;

@@ -31,21 +31,20 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use muster_host::rights::enter_mount_namespace;
 use muster_model::{ContainerSpec, VolumeMount};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 
-pub use self::claims::is_shared;
 use crate::failure::Failure;
 use crate::files::Folders;
-use crate::hosts;
-use crate::keeper;
 use crate::machine::rights::{check_user_namespaces, how_to_allow_mounts};
 use crate::monitor::Bind;
 use crate::record::{
     ContainerPlan, FILES_DIR, GpuIsolation, ImagePlan, Launch, MOUNTS_DIR, VOLUMES_DIR,
 };
 use crate::spawn::PidNamespace;
+use crate::{hosts, keeper};
 pub(super) use gpus::{gang_gpus, number_cards};
 pub(super) use image::overlay;
 pub(super) use outside::Outside;
@@ -56,7 +55,7 @@ pub(super) use relocation::relocate;
 pub(super) use scratch::{Scratch, is_own_tmp, names_shared_memory};
 pub use scratch::{
     can_get_files_back, gets_named_folders_back, has_own_tmp, named_below, named_entries, own_home,
-    own_outside, own_project, own_tmp, own_var_tmp, without_parent_steps,
+    own_outside, own_project, own_tmp, own_var_tmp,
 };
 use table::MountTable;
 use volumes::Volumes;
@@ -492,14 +491,6 @@ fn enter_user_namespace() -> nix::Result<()> {
         }
         tries -= 1;
     }
-}
-
-/// Moves this thread to a new mount namespace, to which the machine's mounts propagate but not
-/// back.
-pub(super) fn enter_mount_namespace() -> nix::Result<()> {
-    unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS)?;
-    let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
-    mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)
 }
 
 fn creation_failure(error: nix::Error) -> Failure {

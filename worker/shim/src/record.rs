@@ -33,11 +33,13 @@ use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::{NodeFacts, ProgressEndpoint, Toolbox};
 use muster_environments::Users;
+pub use muster_host::gpus::{AmdDevices, Card};
+pub use muster_host::replica::{EXIT_FILE, SHIM_FILE, SHIMS_LOCK, ShimProcess, read};
 use muster_model::curves::CurveReport;
 use muster_model::run_record::Software;
 use muster_model::{Exit, GpuVendor, LaunchSpec, Metric, Millis, StepOutputs};
+use muster_privileges::Confinement;
 use muster_privileges::device_cgroup::Cards;
-use muster_privileges::{Confinement, untrusted};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::cgroup::Groups;
@@ -58,13 +60,6 @@ pub const ENDPOINT_SOCKET: &str = "socket";
 pub const TRAINING_DIR: &str = "training";
 /// The name of the socket in [`TRAINING_DIR`].
 pub const TRAINING_SOCKET: &str = "socket";
-/// The [`ShimProcess`] record.
-pub const SHIM_FILE: &str = "shim.json";
-/// A file in the agent's directory on which each shim has a shared lock. Unlike a process or a
-/// socket, that is visible to other machines that mount the directory.
-pub const SHIMS_LOCK: &str = "shims.lock";
-/// The [`ExitRecord`].
-pub const EXIT_FILE: &str = "exit.json";
 /// The shim's errors.
 pub const SHIM_LOG: &str = "shim.log";
 pub(crate) const CONTAINERS_DIR: &str = "containers";
@@ -88,8 +83,6 @@ const EXIT_SPARE_BYTES: usize = 4096;
 /// gets them without a file.
 pub const INHERITED_PREFIX: &str = "MUSTER_INHERITED_";
 
-/// Far more than a launch specification, which fits into one message of the coordinator.
-const MAX_RECORD_BYTES: u64 = 256 << 20;
 /// In [`TRAINING_DIR`]: the journal of a run in place, and the changed sources that it has read.
 pub const OPENED_DIR: &str = "opened";
 pub const JOURNAL_FILE: &str = "journal";
@@ -163,33 +156,6 @@ pub enum GpuIsolation {
     Mounts,
 }
 
-/// A card with one GPU, or with slices.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Card {
-    /// Its position in the order of the driver's library, which for NVIDIA's is by bus id.
-    pub index: u32,
-    /// The number of its device file.
-    pub minor: u32,
-}
-
-/// The device files of a node's AMD cards. Empty on other nodes.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct AmdDevices {
-    /// The minor number of each card's render file, by the card's index.
-    pub render_minors: BTreeMap<u32, u32>,
-    /// The groups that a process needs to open them.
-    pub groups: BTreeSet<u32>,
-}
-
-impl AmdDevices {
-    /// The file through which programs reach the driver.
-    pub const DRIVER_FILE: &str = "/dev/kfd";
-
-    pub fn render_file(minor: u32) -> String {
-        format!("/dev/dri/renderD{minor}")
-    }
-}
-
 /// The agent's plan for one container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerPlan {
@@ -250,14 +216,6 @@ pub struct LogPlan {
     pub file: PathBuf,
     /// The size at which the file is rotated, in bytes.
     pub limit: u64,
-}
-
-/// The shim's process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShimProcess {
-    pub pid: i32,
-    /// The start time in clock ticks since boot.
-    pub started: u64,
 }
 
 /// How the replica ended.
@@ -370,21 +328,5 @@ pub(crate) fn write_exit(directory: &Path, exit: &ExitRecord) -> io::Result<()> 
     overwrite_spare(exit).or_else(|_| write(directory, EXIT_FILE, exit)).or_else(|_| {
         // On a full disk, the list of packages may not fit.
         overwrite_spare(&ExitRecord { software: None, ..exit.clone() })
-    })
-}
-
-/// Reads a file; `Ok(None)` if it does not exist.
-///
-/// # Errors
-/// When it cannot be read, or holds something else.
-pub fn read<T: for<'de> Deserialize<'de>>(directory: &Path, name: &str) -> io::Result<Option<T>> {
-    let path = directory.join(name);
-    let bytes = match untrusted::read(&path, MAX_RECORD_BYTES) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    serde_json::from_slice(&bytes).map(Some).map_err(|error| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display()))
     })
 }

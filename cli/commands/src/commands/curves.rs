@@ -11,7 +11,7 @@ use muster_client::api::curves_piece::Piece;
 use muster_client::{Client, CurveStream, api};
 use muster_model::ErrorCode;
 use muster_model::curves::{Axis, Curve, Point, Source};
-use muster_web::{CURVE_CSV_HEADER, curve_csv_rows};
+use muster_runs::curves::{CURVE_CSV_HEADER, curve_csv_rows};
 use serde_json::{Value, json};
 
 use self::reader::PointReader;

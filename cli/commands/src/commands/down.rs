@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use muster_shim::machine::processes::{signal_if_started_at, wait_for_exit};
-use muster_shim::record::{self, EXIT_FILE, SHIM_FILE, ShimProcess};
+use muster_host::processes::{signal_if_started_at, wait_for_exit};
+use muster_host::replica::{EXIT_FILE, SHIM_FILE, ShimProcess, read};
 use rustix::process::Signal;
 
 use crate::args::Global;
@@ -56,7 +56,7 @@ fn stop_ranks(data: &Path) -> Result<ExitCode, Failure> {
 
     let mut shims = Vec::new();
     for replica in running_replicas(data)? {
-        match record::read::<ShimProcess>(&replica, SHIM_FILE) {
+        match read::<ShimProcess>(&replica, SHIM_FILE) {
             Ok(Some(shim)) => {
                 shims.extend(signal_if_started_at(shim.pid, shim.started, Signal::TERM))
             }

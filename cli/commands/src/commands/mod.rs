@@ -35,7 +35,6 @@ mod queue;
 mod retention;
 mod role;
 mod routing;
-mod rsh;
 mod run;
 mod scale;
 mod search;
@@ -55,12 +54,17 @@ mod version;
 mod wait;
 mod web;
 
+use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
+use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Subcommand};
+use muster_client::Credentials;
 use muster_disk::BudgetUsage;
+use tokio::net::TcpListener;
 
 use self::account::Account;
 use self::apply::Apply;
@@ -116,7 +120,15 @@ pub struct Daemons {
     pub add_agent_flags: fn(clap::Command) -> clap::Command,
     /// Measures the caches of the agent and the coordinator in a data directory.
     pub measure_caches: fn(&Path) -> Result<Vec<BudgetUsage>, Failure>,
+    /// Returns a link that signs in at a route of the page, which is served at an address with the
+    /// key in a folder.
+    pub link_to_page: fn(&Path, SocketAddr, &str) -> io::Result<String>,
+    /// Serves the page with the key in a folder, and passes its calls on to these members.
+    pub serve_page: fn(&Path, TcpListener, &str, Credentials) -> io::Result<PageProxy>,
 }
+
+/// Serves the page until it is dropped.
+pub type PageProxy = Pin<Box<dyn Future<Output = io::Result<()>>>>;
 
 impl Command {
     /// Describes one of the commands that scripts call in loops, without all others.
@@ -369,7 +381,7 @@ fn run_with(global: &Global, command: Command, daemons: Daemons) -> Result<ExitC
         Command::Top(args) => client(top::run(global, &args)),
         Command::Queue(args) => queue::run(global, &args),
         Command::Usage(args) => client(usage::run(global, &args)),
-        Command::Web(args) => client(web::run(global, &args)),
+        Command::Web(args) => client(web::run(global, &args, daemons)),
         Command::Delete(args) => client(delete::run(global, &args)),
         Command::Suspend(args) => client(suspend::run(global, &args, Verb::Suspend)),
         Command::Resume(args) => client(suspend::run(global, &args, Verb::Resume)),
@@ -413,9 +425,4 @@ fn run_with(global: &Global, command: Command, daemons: Daemons) -> Result<ExitC
         Command::Debug(args) => client(debug::run(global, &args)),
         Command::Status(output) => client(status::run(global, output.output)),
     }
-}
-
-/// Runs `muster rsh` with its arguments.
-pub fn rsh(words: &[String]) -> Result<ExitCode, Failure> {
-    rsh::run(words)
 }

@@ -8,8 +8,7 @@ use std::process::ExitCode;
 
 use muster_client::api::change_model_request::Change;
 use muster_client::{Client, api};
-use muster_controllers::model_versions::check_name;
-use muster_kinds::models::Catalog;
+use muster_kinds::models::{Catalog, check_name};
 use serde_json::json;
 
 use self::args::{ModelCommand, RemoveVersions, SetAlias};

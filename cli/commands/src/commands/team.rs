@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use muster_client::{Client, api};
-use muster_controllers::TEAM_GPUS;
 use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, QueueRow, nvidia_gpus};
+use muster_kinds::teams::TEAM_GPUS;
 use muster_kinds::{ProfileCondition, ProfileStatus, ResourceStatus};
 use muster_model::annotations::DEFAULT_GPUS;
 use muster_model::queues::DEFAULT_QUEUE;

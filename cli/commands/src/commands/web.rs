@@ -7,11 +7,12 @@ use std::process::{ExitCode, Stdio};
 use clap::Args;
 use muster_client::{Client, api};
 use muster_service::Signals;
-use muster_web::{BrowserGuard, WebProxy};
+use muster_trust::PAGE_KEY_FILE;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
+use super::Daemons;
 use crate::args::{Format, Global, Output};
 use crate::connect::{active_login, connect_or_start, data_dir};
 use crate::daemon::{Endpoint, make_private};
@@ -41,7 +42,11 @@ pub(crate) struct Web {
     pub(crate) output: Output,
 }
 
-pub(super) async fn run(global: &Global, args: &Web) -> Result<ExitCode, Failure> {
+pub(super) async fn run(
+    global: &Global,
+    args: &Web,
+    daemons: Daemons,
+) -> Result<ExitCode, Failure> {
     let client = connect_or_start(global)?;
     let page = page(&client, global, args).await?;
     let data = data_dir(global)?;
@@ -55,7 +60,7 @@ pub(super) async fn run(global: &Global, args: &Web) -> Result<ExitCode, Failure
         && args.port.is_none()
         && let Some(address) = local_page_address(&data, server.as_deref())
     {
-        show(&BrowserGuard::open(&data, address)?.link(&page), args)?;
+        show(&(daemons.link_to_page)(&data, address, &page)?, args)?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -64,12 +69,13 @@ pub(super) async fn run(global: &Global, args: &Web) -> Result<ExitCode, Failure
     let folder = data.join("web-proxy");
     make_private(&folder)?;
 
-    let guard = BrowserGuard::open(&folder, listener.local_addr()?)?;
+    let link = (daemons.link_to_page)(&folder, listener.local_addr()?, &page)?;
+    let proxy = (daemons.serve_page)(&folder, listener, &server, client.credentials())?;
     let mut signals = Signals::listen()?;
-    show(&guard.link(&page), args)?;
+    show(&link, args)?;
     print_message(format!("serving the page of {server}; Ctrl-C to stop"));
     tokio::select! {
-        served = WebProxy::new(guard, &server, client.credentials()).serve(listener) => served?,
+        served = proxy => served?,
         _ = signals.next() => {}
     }
     Ok(ExitCode::SUCCESS)
@@ -116,7 +122,9 @@ pub(super) fn permanent_link(global: &Global, object: &api::Ref) -> Option<Strin
 /// matches `server`.
 fn local_page_address(data: &Path, server: Option<&str>) -> Option<SocketAddr> {
     let endpoint = Endpoint::find_running(data)?;
-    if !BrowserGuard::has_key(data) || server.is_some_and(|server| server != endpoint.grpc) {
+    if !muster_trust::exists(&data.join(PAGE_KEY_FILE))
+        || server.is_some_and(|server| server != endpoint.grpc)
+    {
         return None;
     }
     endpoint.http.strip_prefix("http://")?.parse().ok()

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use muster_disk::{Durability, parse_optional, write_reserved};
-use muster_shim::machine::processes::{signal_if_started_at, start_ticks, wait_for_exit};
+use muster_host::processes::{signal_if_started_at, start_ticks, wait_for_exit};
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};

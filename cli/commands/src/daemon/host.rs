@@ -8,9 +8,9 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_disk::{DATA_MARKER, Durability, write_reserved};
+use muster_host::paths::is_shared_file_system;
+use muster_host::replica::SHIMS_LOCK;
 use muster_model::ErrorCode;
-use muster_shim::is_shared_file_system;
-use muster_shim::record::SHIMS_LOCK;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use muster_disk::{optional, parse_optional, read_text_optional};
-use muster_shim::machine::processes::{signal_if_started_at, start_ticks, wait_for_exit};
+use muster_host::processes::{signal_if_started_at, start_ticks, wait_for_exit};
 use rustix::process::{Signal, geteuid};
 use serde::{Deserialize, Serialize};
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use muster_client::{Client, api};
 use muster_model::ErrorCode;
+use muster_outputs::in_place::{Custody, Entry};
 use muster_runs::Description;
-use muster_runs::outputs::{Custody, Entry};
 
 use crate::cluster::folder::first_names;
 use crate::exit::Failure;

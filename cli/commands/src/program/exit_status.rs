@@ -8,7 +8,7 @@ use muster_model::ErrorCode;
 use crate::exit::Failure;
 
 /// Converts the way a program ended into an exit code, as a shell would report it.
-pub(crate) fn exit_code(end: How) -> Result<ExitCode, Failure> {
+pub fn exit_code(end: How) -> Result<ExitCode, Failure> {
     let code = |code: u32| ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX));
     match end {
         How::Code(number) => Ok(code(number)),

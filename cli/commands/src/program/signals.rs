@@ -8,7 +8,7 @@ use rustix::termios::tcgetwinsize;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Receives signals of this process.
-pub(crate) struct Signals {
+pub struct Signals {
     /// The streams for [`FORWARDED`], in the same order.
     forwarded: [Signal; 3],
     /// Changes of the terminal's size.
@@ -20,7 +20,7 @@ const FORWARDED: [SignalKind; 3] =
 
 impl Signals {
     /// Installs the handlers. From now on, these signals do not end this process.
-    pub(crate) fn take(has_terminal: bool) -> io::Result<Self> {
+    pub fn take(has_terminal: bool) -> io::Result<Self> {
         let [interrupt, terminate, hangup] = FORWARDED;
         let resizes = has_terminal.then(|| signal(SignalKind::window_change())).transpose()?;
         Ok(Self { forwarded: [signal(interrupt)?, signal(terminate)?, signal(hangup)?], resizes })

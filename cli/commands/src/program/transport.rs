@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use muster_client::api::exec_output::Body as Output;
 use muster_client::{Client, ExecStream, api as wire};
+use muster_host::frame::{Frames, encode};
+use muster_host::socket;
 use muster_model::ErrorCode;
-use muster_shim::frame::{Frames, encode};
-use muster_shim::machine::socket;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -20,7 +20,7 @@ const CHANNEL_CAPACITY: usize = 8;
 
 /// How to reach the program.
 #[derive(Debug)]
-pub(crate) enum Transport {
+pub enum Transport {
     /// Through a coordinator, for users.
     Coordinator(Client),
     /// Through the socket of this node's agent, for ranks.

@@ -7,13 +7,12 @@
 use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use http::{HeaderMap, header};
 use muster_disk::ProcessStat;
-use muster_trust::{Socket, socket_of};
+pub use muster_trust::{UntrustedOrigin, is_own_connection, own_socket};
 
 /// Headers that only browsers and proxies send.
 const BROWSER_AND_PROXY_HEADERS: [&str; 9] = [
@@ -29,32 +28,6 @@ const BROWSER_AND_PROXY_HEADERS: [&str; 9] = [
 ];
 /// Limit on the number of parent processes that are inspected.
 const MAX_ANCESTORS: usize = 64;
-
-/// Why a request without credentials is not trusted. Each message continues a sentence that begins
-/// with "this request".
-#[derive(Debug, thiserror::Error)]
-pub enum UntrustedOrigin {
-    #[error("has the header {0}, as requests of browsers and proxies do")]
-    ProxyHeader(&'static str),
-    #[error("comes from a browser")]
-    Browser,
-    #[error("comes from another page")]
-    OtherPage,
-    #[error("is for {0:?}, and not for localhost")]
-    OtherHost(String),
-    #[error("comes from {0}, another machine")]
-    OtherMachine(SocketAddr),
-    #[error("comes from the user with the id {0}")]
-    OtherUser(u32),
-    #[error("comes from a program that has ended")]
-    ProcessEnded,
-    #[error("comes from a program that cannot be seen, as in a container")]
-    ProcessHidden,
-    #[error("comes from a replica or a container")]
-    ProcessConfined,
-    #[error("comes from a program that cannot be identified: {0}")]
-    Lookup(#[from] io::Error),
-}
 
 /// Checks that the headers of a request are not those of a browser or a proxy.
 ///
@@ -103,27 +76,6 @@ pub fn check_program(
     } else {
         Ok(())
     }
-}
-
-/// Whether a connection comes from a process of this process's user.
-pub async fn is_own_connection(from: SocketAddr, at: SocketAddr) -> bool {
-    tokio::task::spawn_blocking(move || own_socket(from, at).is_ok()).await.unwrap_or(false)
-}
-
-/// Returns the client's socket if it belongs to this process's user.
-pub fn own_socket(
-    client_address: SocketAddr,
-    server_address: SocketAddr,
-) -> Result<Socket, UntrustedOrigin> {
-    if !client_address.ip().is_loopback() {
-        return Err(UntrustedOrigin::OtherMachine(client_address));
-    }
-    let own_uid = fs::metadata("/proc/self")?.uid();
-    let socket = socket_of(client_address, server_address)?.ok_or(UntrustedOrigin::ProcessEnded)?;
-    if socket.uid != own_uid {
-        return Err(UntrustedOrigin::OtherUser(socket.uid));
-    }
-    Ok(socket)
 }
 
 /// Returns the id of a process that has the socket open.

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use muster_controllers::{OWNER_BINDING, TEAM_GPUS, find_manifest, team_gpus};
+use muster_controllers::{find_manifest, team_gpus};
 use muster_kinds::Rejection;
 use muster_kinds::queues::{
     CLUSTER_QUEUES, LOCAL_QUEUES, QueueChange, Team, nvidia_gpus, update_config,
 };
+use muster_kinds::teams::{OWNER_BINDING, TEAM_GPUS};
 use muster_model::queues::{QueueName, SchedulerConfig};
 use muster_model::{FieldError, FieldPath, ObjectKey, Problem, UnreadableManifest};
 use muster_state::{Apply, PutObject, State, parse_manifest};

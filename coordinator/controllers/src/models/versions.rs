@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::models::{Catalog, ModelSpec, ModelVersion};
+use muster_kinds::models::{Catalog, InvalidName, ModelSpec, ModelVersion, check_name};
 use muster_kinds::serving::{Location, Template};
-use muster_model::{ModelLocation, ObjectKey, StorageUri, is_dns1035_label};
+use muster_model::{ModelLocation, ObjectKey, StorageUri};
 use muster_state::{Object, State};
 use serde::Deserialize;
 
@@ -32,11 +32,8 @@ pub enum VersionError {
     NoModel { catalog: Catalog, namespace: String, model: String },
     #[error("{catalog} {model} has no version or alias {wanted}; it has {}", list(*.catalog, .found))]
     NoVersion { catalog: Catalog, model: String, wanted: String, found: Vec<String> },
-    #[error(
-        "{0:?} cannot be a name or an alias: use at most 63 lower-case letters, digits and '-', \
-         starting with a letter and not ending with '-'"
-    )]
-    InvalidName(String),
+    #[error(transparent)]
+    InvalidName(#[from] InvalidName),
     #[error(
         "{0} {1} has as many versions as it can hold; remove some with `muster {command} rm`",
         command = .0.command()
@@ -85,14 +82,6 @@ fn list(catalog: Catalog, versions: &[String]) -> String {
 pub struct Model {
     pub key: ObjectKey,
     pub spec: ModelSpec,
-}
-
-/// Checks the name of a model or of an alias. An alias cannot be mistaken for a number.
-///
-/// # Errors
-/// If it is not a DNS label that starts with a letter.
-pub fn check_name(name: &str) -> Result<(), VersionError> {
-    if is_dns1035_label(name) { Ok(()) } else { Err(VersionError::InvalidName(name.to_owned())) }
 }
 
 impl Model {

@@ -2,19 +2,12 @@
 
 use muster_kinds::is_quota_key;
 use muster_kinds::queues::{ChangeError, QueueChange, Team, nvidia_gpus};
+use muster_kinds::teams::{OWNER_BINDING, TEAM_GPUS, binding, member_binding};
 use muster_model::annotations::DEFAULT_GPUS;
 use muster_model::{AccessRole, Namespace, ObjectMeta, Quantity};
 use serde_json::{Value, json};
 
-/// The key of a profile's quota that becomes the size of its queue, so that further jobs wait
-/// instead of being refused.
-pub const TEAM_GPUS: &str = "requests.nvidia.com/gpu";
-
-/// The RoleBinding of a profile's owner.
-pub const OWNER_BINDING: &str = "namespaceAdmin";
-
 const QUOTA: &str = "kf-resource-quota";
-const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
 /// One object of a team.
 pub(super) struct Part {
@@ -143,24 +136,4 @@ fn queue(namespace: &Namespace, gpus: u64) -> [Part; 3] {
         Part::owned(cluster_queue, Managed::Gpus(gpus)),
         Part::owned(local_queue, Managed::Field(&["spec", "clusterQueue"])),
     ]
-}
-
-/// Returns the RoleBinding, still without subjects, that lists a team's members with a role.
-pub fn member_binding(role: AccessRole) -> Value {
-    binding(&format!("team-{role}s"), role, &[])
-}
-
-fn binding(name: &str, role: AccessRole, subjects: &[Value]) -> Value {
-    let cluster_role = match role {
-        AccessRole::Viewer => "view",
-        AccessRole::Editor => "edit",
-        AccessRole::Admin => "admin",
-    };
-    json!({
-        "apiVersion": format!("{RBAC_GROUP}/v1"),
-        "kind": "RoleBinding",
-        "metadata": {"name": name},
-        "roleRef": {"apiGroup": RBAC_GROUP, "kind": "ClusterRole", "name": cluster_role},
-        "subjects": subjects,
-    })
 }

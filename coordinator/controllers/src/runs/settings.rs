@@ -36,7 +36,7 @@ impl Runs {
         ObjectKey {
             resource: "secrets".into(),
             namespace: namespace.into(),
-            name: Self::STORAGE.into(),
+            name: muster_pipelines::STORAGE_SECRET.into(),
         }
     }
 }

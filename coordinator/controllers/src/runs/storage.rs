@@ -7,6 +7,7 @@ use muster_model::annotations::{COPY_ON_WRITE, STEP_INPUTS};
 pub(crate) use muster_model::data::ARTIFACT_CLAIM;
 use muster_model::{ExitStatus, Failure, JobId, ObjectMeta, PodSpec, ReplicaId, StartFailure};
 pub(crate) use muster_pipelines::CLAIM_ROOT;
+pub(crate) use muster_pipelines::STORAGE_SECRET as SECRET;
 use muster_pipelines::{BUCKETS, Run, Step, WORKSPACE, in_bucket, step_folder};
 use muster_state::State;
 use serde_json::{Value, json};
@@ -14,8 +15,6 @@ use serde_json::{Value, json};
 use super::error::StepError;
 use super::job::merge;
 
-/// The name of the Secret that holds the bucket endpoint and credentials.
-pub(crate) const SECRET: &str = "pipeline-storage";
 /// The name of the workspace volume.
 pub(super) const WORKSPACE_VOLUME: &str = "workspace";
 /// The prefix of the names of the volumes of input artifacts.

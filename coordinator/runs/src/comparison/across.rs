@@ -1,26 +1,13 @@
 //! Compares jobs of different coordinators.
 
-use std::path::PathBuf;
-
 use muster_apiserver::Caller;
 use muster_apiserver::subject::{Result, Subject};
 use muster_folders::Store;
 use muster_model::run_summary::RunPhase;
+use muster_runs::comparison::ForeignRun;
 use muster_state::State;
-use serde::{Deserialize, Serialize};
 
 use super::{Comparison, RunName, Section, compare_facts, job};
-
-/// A job in the data directory of a coordinator.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct ForeignRun {
-    pub data: PathBuf,
-    pub name: RunName,
-    /// Its name in the comparison, because its own may be that of another run too.
-    pub label: String,
-    /// Whether its coordinator was killed while it ran, so that its stored phase is outdated.
-    pub is_interrupted: bool,
-}
 
 /// Compares jobs, each in the state of its coordinator, for their owner. Their code must be in
 /// `store`. Blocks.

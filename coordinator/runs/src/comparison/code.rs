@@ -9,7 +9,7 @@ use muster_folders::outputs::START_LINK;
 use muster_folders::{EntryKind, List, Store, file_without_secrets, has_secret_name};
 use muster_model::run_record::Code;
 use muster_outputs::Class;
-use serde::{Deserialize, Serialize};
+use muster_runs::comparison::{CodeChanges, FileChange};
 use similar::TextDiff;
 
 use super::Facts;
@@ -21,32 +21,6 @@ const MAX_FILE_BYTES: u64 = 1_000_000;
 const MAX_DIFF_BYTES: usize = 1_000_000;
 /// The same applies after this time.
 const MAX_DURATION: Duration = Duration::from_secs(5);
-
-/// The files that differ between two runs.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct CodeChanges {
-    pub from: String,
-    pub to: String,
-    pub files: Vec<FileChange>,
-    /// Whether one of them may have executed other code. The notes say why.
-    #[serde(default)]
-    pub uncertain: bool,
-}
-
-/// A file or a link that differs.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct FileChange {
-    pub path: String,
-    /// `added`, `removed` or `changed`.
-    pub change: String,
-    /// A unified diff.
-    pub diff: Option<String>,
-    /// Why there is no diff.
-    pub reason: Option<String>,
-    /// Whether only the right to run it differs.
-    #[serde(default)]
-    pub only_mode: bool,
-}
 
 /// Compares the code of the first run with that of each other one.
 pub(super) fn changes(

@@ -14,12 +14,12 @@ use muster_model::{
     COMMIT_VARIABLE, ContainerSpec, DIRTY_VARIABLE, EnvSource, RELATIVE_TARGET, RoleSpec,
     VolumeSource, without_query,
 };
+use muster_runs::parameters;
 use muster_state::{Job, State};
 
 use super::{Facts, Section};
 use crate::access::{readable_code, require_access};
 use crate::list::summary;
-use crate::parameters;
 use crate::record::{self, measured_role};
 use crate::settings::{Source, recent_jobs};
 use crate::text::hidden;

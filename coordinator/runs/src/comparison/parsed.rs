@@ -1,9 +1,9 @@
 //! Gives each setting of the compared runs one row, however their commands have spelled it.
 
 use muster_model::run_record::ParsedSettings;
+use muster_runs::settings::{is_same_name, is_same_value, parsed_option, setting_text};
 
 use super::{Facts, Section};
-use crate::settings::{is_same_name, is_same_value, parsed_option, setting_text};
 
 /// Stands for a setting that only other runs have recorded. No value would look like a removal.
 const UNKNOWN: &str = "(unknown)";

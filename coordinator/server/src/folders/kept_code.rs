@@ -7,7 +7,7 @@ use std::sync::Arc;
 use muster_blobs::Source;
 use muster_folders::{Arrivals, Digest, Store, fetch};
 use muster_model::JobId;
-use muster_runs::record::code_of;
+use muster_run_records::record::code_of;
 use muster_state::{State, Tables};
 use tokio::task::spawn_blocking;
 use tracing::debug;

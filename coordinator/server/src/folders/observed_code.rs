@@ -7,7 +7,7 @@ use muster_folders::{Store, StoredCode};
 use muster_model::NodeId;
 use muster_model::observation::{MAX_LISTED, Observation};
 use muster_proto::v1 as wire;
-use muster_runs::record::some_paths;
+use muster_run_records::record::some_paths;
 use muster_state::{ObservedRun, ReplicaReport, Reported, State};
 use tokio::task::spawn_blocking;
 use tracing::warn;

@@ -10,11 +10,11 @@ use muster_apimachinery::StatusReason;
 use muster_apiserver::{
     Caller, RestContext, audit, caller, require_own_account, status_of, with_code,
 };
-use muster_controllers::model_versions::{Model, ModelUse, VersionError, check_name};
+use muster_controllers::model_versions::{Model, ModelUse, VersionError};
 use muster_controllers::{ModelError, OutputFiles, find_output, model_uses};
 use muster_driver::{Clock, DriverError};
 use muster_folders::{Digest, Store};
-use muster_kinds::models::{Catalog, ModelVersion, VersionOrigin};
+use muster_kinds::models::{Catalog, ModelVersion, VersionOrigin, check_name};
 use muster_kinds::rfc3339;
 use muster_model::{AccessRole, ErrorCode, Namespace, Reason, RequestId, Uid};
 use muster_proto::v1 as wire;
@@ -79,7 +79,7 @@ impl ModelsApi {
         let namespace = namespace(&request.namespace)?;
         audit::object(catalog.resource(), namespace.as_str(), &request.name);
         caller.require(AccessRole::Editor, Some(&namespace), &format!("change {catalog}s"))?;
-        check_name(&request.name).map_err(version_status)?;
+        check_name(&request.name).map_err(refused)?;
 
         let id = request_id(&request.request_id)?;
         let call = Call { api: self, catalog, caller, namespace, name: request.name, id };

@@ -4,7 +4,7 @@ use muster_apiserver::{Caller, audit, status_of};
 use muster_model::AccessRole;
 use muster_model::run_summary::RunMark;
 use muster_proto::v1 as wire;
-use muster_runs::marks::{self, MAX_NOTE_CHARS};
+use muster_run_records::marks::{self, MAX_NOTE_CHARS};
 use muster_state::{Body, MarkRun};
 use tonic::Status;
 

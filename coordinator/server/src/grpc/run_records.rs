@@ -8,9 +8,10 @@ use muster_folders::{EntryKind, List, Store};
 use muster_model::run_record::{Code as RunCode, LeftOut};
 use muster_model::{AccessRole, ErrorCode, Uid};
 use muster_proto::v1 as wire;
-use muster_runs::access::readable_code;
-use muster_runs::comparison::{self, RunName};
-use muster_runs::record::{self, measured_role};
+use muster_run_records::access::readable_code;
+use muster_run_records::comparison::{self};
+use muster_run_records::record::{self, measured_role};
+use muster_runs::comparison::RunName;
 use muster_state::{Body, RecordCode};
 use tonic::{Code, Status};
 
@@ -140,7 +141,7 @@ pub(super) async fn list(
         let mut jobs = selection::runs(state, &namespace, &request.name, request.max_ended);
         jobs.ids.reverse();
         let store = request.with_settings.then_some(&store);
-        let runs = muster_runs::list(state, &caller, &jobs.ids, store)?;
+        let runs = muster_run_records::list(state, &caller, &jobs.ids, store)?;
         // Even an empty list says how many runs it lacks.
         let parts = runs.chunks(RUNS_PER_PART).chain(runs.is_empty().then_some(&[][..]));
         let reply = |json| wire::ListRunsReply { json, omitted: jobs.omitted };
@@ -160,12 +161,14 @@ pub(super) async fn describe(
     let (id, _) = context.find(&run.kind, &run.namespace, &run.name).await?;
     let described = context.render(move |state| {
         let job = state.job(id).ok_or_else(deleted)?;
-        let description = muster_runs::describe(state, &caller, job, &store).map_err(internal)?;
+        let description =
+            muster_run_records::describe(state, &caller, job, &store).map_err(internal)?;
         Ok::<_, Status>((description, state.clone()))
     });
     let (mut description, state) = described.await??;
     if description.observation.is_some() {
-        description.set_outputs(muster_runs::outputs::current(&state, &context.calls, id).await);
+        description
+            .set_outputs(muster_run_records::outputs::current(&state, &context.calls, id).await);
     }
     Ok(wire::DescribeRunReply { json: serde_json::to_vec(&description).map_err(internal)? })
 }

@@ -2,12 +2,12 @@
 
 use muster_apiserver::audit;
 use muster_apiserver::response::driver_status;
-use muster_kfp_api::{
-    MAX_NAME_CHARS, NewVersion, next_version_name, object_name, pipeline_manifest,
-};
 use muster_kinds::pipelines::Package;
 use muster_model::ObjectKey;
 use muster_state::{Object, State};
+use muster_uploads::{
+    MAX_NAME_CHARS, NewVersion, next_version_name, object_name, pipeline_manifest,
+};
 use serde_json::{Value, json};
 
 use super::checks::{Finding, Severity};

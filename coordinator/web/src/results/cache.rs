@@ -8,8 +8,8 @@ use muster_controllers::{run_progress, run_spec};
 use muster_kinds::pipelines::RunStatus;
 use muster_model::secrets::{asterisks, value_without_secrets};
 use muster_model::{JobId, ObjectKey, Timestamp, Uid, names_a_secret};
+use muster_run_records::pipeline_values::{task_label, used_parameters};
 use muster_runs::parameters;
-use muster_runs::pipeline_values::{task_label, used_parameters};
 use muster_state::{Index, Job, Object, Owned, State};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -122,7 +122,7 @@ fn job_record(state: &State, id: JobId) -> Option<Record> {
     let status = state.status(id)?;
     let gang = state.gang(id)?;
     let has_started = gang.opened.is_some() || status.completed.is_some();
-    let started = status.started.map(|active| muster_runs::start_time(job, gang, active));
+    let started = status.started.map(|active| muster_run_records::start_time(job, gang, active));
     Some(Record {
         id: job.uid.to_string(),
         source: Some(Owned::Job(id)),
@@ -131,7 +131,7 @@ fn job_record(state: &State, id: JobId) -> Option<Record> {
         namespace: job.key.namespace.to_string(),
         name: job.key.name.to_string(),
         directory: job.submit_dir.clone().unwrap_or_default(),
-        mark: muster_runs::marks::of(state, job),
+        mark: muster_run_records::marks::of(state, job),
         user: job.owner.as_ref().map(|_| job.user().0).unwrap_or_default(),
         phase: status.phase.as_str().to_owned(),
         created: Some(job.created),

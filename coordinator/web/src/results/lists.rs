@@ -7,7 +7,7 @@ use muster_apiserver::Reader;
 use muster_driver::Clock;
 use muster_kinds::pipelines::RUNS;
 use muster_model::{JobId, JobKey, ObjectKey, Uid};
-use muster_runs::settings::{self, Settings, Source};
+use muster_run_records::settings::{self, Settings, Source};
 use muster_state::{Job, Object, Owned};
 use serde_json::{Value, json};
 

@@ -396,7 +396,7 @@ fn describe(directory: Directory) -> io::Result<wire::OriginalFolder> {
     let metadata = fs::metadata(&path)?;
     Ok(wire::OriginalFolder {
         is_empty: fs::read_dir(&path)?.next().is_none(),
-        is_shared: muster_shim::is_shared_file_system(&path),
+        is_shared: muster_host::paths::is_shared_file_system(&path),
         identity: format!("{} {}.{}", metadata.ino(), metadata.ctime(), metadata.ctime_nsec()),
     })
 }

@@ -5,7 +5,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_shim::machine::programs;
+use muster_host::programs;
 
 use super::{Check, Finding};
 

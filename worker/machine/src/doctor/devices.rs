@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use muster_shim::engine_gpus::{IMEX_CHANNELS, has_devices};
+use muster_host::gpus::{IMEX_CHANNELS, has_devices};
 
 use super::{Check, Finding};
 use crate::amd::{self, AmdGpu};

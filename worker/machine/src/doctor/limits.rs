@@ -1,8 +1,8 @@
 //! Checks the limits that jobs inherit, shared memory, control groups and mounts.
 
 use muster_disk::human_size;
-use muster_shim::machine::cgroup::{Cgroups, Options};
-use muster_shim::machine::rights::{check_mounts, is_root_of_container};
+use muster_host::cgroup::{Cgroups, Options};
+use muster_host::rights::{check_mounts, is_root_of_container};
 use rustix::process::{Resource, getrlimit};
 
 use super::{Check, Finding};

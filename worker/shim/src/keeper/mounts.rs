@@ -8,7 +8,8 @@ use std::path::Path;
 use muster_privileges::bind;
 use nix::mount::{MsFlags, mount};
 
-use crate::mounts::{enter_mount_namespace, names_shared_memory};
+use crate::machine::rights::enter_mount_namespace;
+use crate::mounts::names_shared_memory;
 use crate::record::{GpuIsolation, Isolation, Launch};
 use crate::termination_log;
 

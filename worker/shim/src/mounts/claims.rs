@@ -6,30 +6,12 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use muster_host::paths::{NFS, is_shared_file_system};
 use muster_model::data::ARTIFACT_CLAIM;
 use rustix::fs::statfs;
 
 use crate::failure::Failure;
 use crate::record::Launch;
-
-const NFS: u32 = 0x6969;
-/// The magic numbers of network file systems (`linux/magic.h` and `statfs(2)`; Lustre, GPFS and
-/// BeeGFS define their own). FUSE is included because most cluster file systems use it.
-const SHARED_FILE_SYSTEMS: [u32; 13] = [
-    NFS,
-    0x0102_1997, // 9p
-    0x517B,      // SMB
-    0xFF53_4D42, // CIFS
-    0xFE53_4D42, // SMB2
-    0x00C3_6400, // Ceph
-    0x0BD0_0BD0, // Lustre
-    0x4750_4653, // GPFS
-    0x1983_0326, // BeeGFS
-    0x7461_636F, // OCFS2
-    0x0116_1970, // GFS2
-    0x5346_414F, // AFS
-    0x6573_5546, // FUSE
-];
 
 /// Returns the directory of a claim, creating it if necessary, and a notice if it may not be
 /// shared.
@@ -81,14 +63,15 @@ pub(super) fn directory(
     // Without a record, the coordinator has not chosen this node for the claim.
     let is_separate = recorded.is_none_or(|copy| copy.is_extra && copy.inputs.is_none());
     let may_differ = claim != ARTIFACT_CLAIM && is_separate;
-    let notice = (may_differ && !launch.spec.only_node && !is_shared(&path)).then(|| {
-        format!(
-            "PersistentVolumeClaim {claim} is {} on node {node}, on a file system that is not \
+    let notice =
+        (may_differ && !launch.spec.only_node && !is_shared_file_system(&path)).then(|| {
+            format!(
+                "PersistentVolumeClaim {claim} is {} on node {node}, on a file system that is not \
              known to be shared: on other nodes it holds other files; start the agents with \
              --claims-dir on one that all of them mount",
-            path.display()
-        )
-    });
+                path.display()
+            )
+        });
 
     Ok((path, notice))
 }
@@ -108,10 +91,4 @@ fn check_nfs_groups(launch: &Launch, claim: &str, path: &Path) -> Result<(), Fai
         path.display(),
         namespace.gid()
     )))
-}
-
-/// Whether a path is on a network file system.
-pub fn is_shared(path: &Path) -> bool {
-    // The numbers have 32 bits, in a field whose width and sign differ between machines.
-    statfs(path).is_ok_and(|found| SHARED_FILE_SYSTEMS.contains(&(found.f_type as u32)))
 }

@@ -14,6 +14,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
 use muster_disk::shallow_links;
+use muster_host::paths::without_parent_steps;
 use muster_model::annotations::{RESTART_ARGS, WORKSPACE, Workspace};
 use muster_model::{JobOrigin, VolumeSource};
 use nix::mount::{MsFlags, mount};
@@ -402,19 +403,6 @@ fn link_targets(project: &Path) -> Vec<PathBuf> {
     let target = |link: PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
     // Virtual environments are searched too, because their links lead to an interpreter.
     shallow_links(project, |_| false).into_iter().filter_map(target).collect()
-}
-
-/// Removes each `..` from a path, together with the name before it.
-pub fn without_parent_steps(path: &Path) -> PathBuf {
-    let mut plain = PathBuf::new();
-    for part in path.components() {
-        if part == Component::ParentDir {
-            plain.pop();
-        } else {
-            plain.push(part);
-        }
-    }
-    plain
 }
 
 /// Returns the existing entries of `directory` that `text` mentions.

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
+use muster_host::paths::names_file_in;
 use muster_kinds::{Resource, parse_documents};
 use muster_launch::shell::shell_line;
 use muster_model::annotations::{FOLDER, Folder, JobOptions, PACKAGES, WORKSPACE, Workspace};
 use muster_model::{MetaField, ObjectMeta};
-use muster_shim::names_file_in;
 use serde_json::Value;
 
 use super::{Placement, Request, Submitter, shared_trials_warning};

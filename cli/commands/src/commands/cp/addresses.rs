@@ -211,11 +211,9 @@ impl Stored<'_> {
 }
 
 fn count(directory: &Path, copied: &mut Copied) -> io::Result<()> {
-    for entry in muster_disk::entries(directory)? {
-        let metadata = entry.metadata()?;
-        if metadata.is_dir() {
-            count(&entry.path(), copied)?;
-        } else {
+    for entry in muster_disk::walk(directory) {
+        let metadata = entry?.metadata;
+        if !metadata.is_dir() {
             copied.files += 1;
             copied.bytes += metadata.len();
         }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use futures_util::{StreamExt as _, stream};
 use muster_client::{Client, api};
 use muster_model::{Millis, RunNumber};
-use muster_runs::outputs::{Custody, Entry};
+use muster_outputs::in_place::{Custody, Entry};
 use serde::Serialize;
 use serde_json::json;
 

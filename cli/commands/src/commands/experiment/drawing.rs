@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::ops::Range;
 
-use muster_controllers::Measured;
+use muster_kinds::experiments::Measured;
 use plotters::coord::Shift;
 use plotters::prelude::*;
 

@@ -1,8 +1,7 @@
 //! Shows the metrics of a trial in a terminal.
 
 use muster_client::{Client, api};
-use muster_model::ObjectMeta;
-use muster_state::is_of_last_attempt;
+use muster_model::{ObjectMeta, is_of_last_attempt};
 use serde_json::Value;
 
 use super::summary::sparkline;

@@ -3,8 +3,7 @@
 use std::ops::Deref;
 
 use muster_client::{Client, api};
-use muster_controllers::ExperimentResults;
-use muster_kinds::experiments::ConditionType;
+use muster_kinds::experiments::{ConditionType, ExperimentResults};
 use muster_model::ObjectMeta;
 use serde_json::Value;
 

@@ -1,12 +1,11 @@
 //! Opens a notebook for a browser or an editor, through a proxy on loopback if the coordinator is
 //! elsewhere.
 
-use muster_client::Client;
+use muster_client::{Client, NotebookProxy, link_url};
 use muster_model::ErrorCode;
 use muster_model::routes::notebook::path;
 use muster_proto::v1::NotebookLink;
 use muster_service::Signals;
-use muster_web::{NotebookProxy, link_url};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tonic::{Code, Status};

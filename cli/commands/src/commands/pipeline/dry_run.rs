@@ -5,13 +5,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use muster_client::{Client, Error as ClientError};
-use muster_controllers::Runs;
 use muster_environments::PythonMinor;
 use muster_kinds::pipelines::{Package, porting_warnings};
 use muster_model::annotations::RUNTIME;
 use muster_model::{ErrorCode, ObjectMeta};
 use muster_pipelines::{
-    CREATE_CLAIM_IMAGE, Parameters, Pipeline, Platform, PodSettings, in_bucket,
+    CREATE_CLAIM_IMAGE, Parameters, Pipeline, Platform, PodSettings, STORAGE_SECRET, in_bucket,
 };
 use serde_json::{Map, Value, json};
 
@@ -148,7 +147,7 @@ impl Checker<'_> {
             found.errors.push(format!(
                 "the pipeline root {root:?} is neither an absolute path nor a bucket; set --root"
             ));
-        } else if let Some(warning) = self.require("Secret", Runs::STORAGE).await? {
+        } else if let Some(warning) = self.require("Secret", STORAGE_SECRET).await? {
             found.warnings.push(format!(
                 "the pipeline root {root:?} needs an endpoint and keys, or another --root: {warning}"
             ));

@@ -74,7 +74,7 @@ pub(crate) async fn read(global: &Global, args: &PipelineFile) -> Result<Manifes
     else {
         return Err(Failure::usage(format!("{name} is not a pipeline file")));
     };
-    let bytes = muster_kfp_api::unpack(&manifest.bytes).map_err(|error| {
+    let bytes = muster_uploads::unpack(&manifest.bytes).map_err(|error| {
         Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{name}: {error}"))
     })?;
     Ok(Manifest { bytes, ..manifest })

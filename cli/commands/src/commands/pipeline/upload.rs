@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
-use muster_kfp_api::{
-    MAX_NAME_CHARS, NewVersion, next_version_name, object_name, pipeline_manifest,
-};
 use muster_kinds::pipelines::{Package, VERSIONS};
 use muster_model::{ErrorCode, ObjectMeta};
 use muster_pipelines::Pipeline;
+use muster_uploads::{
+    MAX_NAME_CHARS, NewVersion, next_version_name, object_name, pipeline_manifest,
+};
 use serde_json::{Value, json};
 
 use super::args::{PipelineFile, UploadPipeline};

@@ -2,8 +2,8 @@
 //! through this module.
 
 use muster_client::{Client, api};
-use muster_controllers::TEAM_GPUS;
 use muster_kinds::queues::{CLUSTER_QUEUES, FLAVORS, GpuQuotas, Team, nvidia_gpus};
+use muster_kinds::teams::TEAM_GPUS;
 use muster_model::{MetaField, ObjectMeta};
 use serde_json::Value;
 

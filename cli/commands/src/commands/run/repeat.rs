@@ -13,12 +13,12 @@ use std::sync::Arc;
 use muster_client::{Client, api};
 use muster_folders::outputs::START_LINK;
 use muster_folders::{List, Scan};
+use muster_host::installed::{SearchPath, python_at};
 use muster_launch::repetition::{self, Repetition};
 use muster_model::annotations::{FOLDER, JobOptions, RUN, WORKSPACE, Workspace};
 use muster_model::run_record::{Code, LeftOut, Python, RunRecord, SoftwareSource};
 use muster_model::{ErrorCode, MetaField, ObjectMeta, RELATIVE_TARGET, RunNumber};
 use muster_runs::configuration::initial_checkpoints;
-use muster_shim::installed::{SearchPath, python_at};
 use muster_slurm::Allocation;
 use serde_json::Value;
 

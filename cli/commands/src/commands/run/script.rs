@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use muster_client::{Client, api};
+use muster_host::paths::names_file_in;
 use muster_launch::batch_script::{self, BatchScript};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::nodes::LabelledNode;
@@ -13,7 +14,6 @@ use muster_launch::search::SearchSpec;
 use muster_launch::training::{Cluster, Request, build};
 use muster_model::annotations::{WORKSPACE, Workspace};
 use muster_model::{ErrorCode, MetaField, ObjectMeta};
-use muster_shim::names_file_in;
 use serde_json::Value;
 
 use super::args::Run;

@@ -1,7 +1,7 @@
 //! The members of a team, who are the users and groups in the role bindings of its namespace.
 
 use muster_client::Client;
-use muster_controllers::{OWNER_BINDING, member_binding};
+use muster_kinds::teams::{OWNER_BINDING, member_binding};
 use muster_model::{AccessRole, ErrorCode, ObjectMeta};
 use serde_json::Value;
 

@@ -5,9 +5,8 @@ use std::fmt;
 
 use clap::Args;
 use muster_client::{Client, api};
-use muster_model::{ObjectMeta, canonical_user_name};
-use muster_model::{PersonName, check_group_name};
-use muster_web::role_of_binding;
+use muster_kinds::teams::role_of_binding;
+use muster_model::{ObjectMeta, PersonName, canonical_user_name, check_group_name};
 use serde_json::{Value, json};
 
 use crate::args::{Format, stored_name};

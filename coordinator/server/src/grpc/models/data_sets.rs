@@ -2,14 +2,13 @@
 
 use muster_apiserver::{Caller, audit};
 use muster_controllers::find_output;
-use muster_controllers::model_versions::check_name;
-use muster_kinds::models::{Catalog, DATA_SETS, ModelVersion, VersionOrigin};
+use muster_kinds::models::{Catalog, DATA_SETS, ModelVersion, VersionOrigin, check_name};
 use muster_model::{AccessRole, StorageUri};
 use muster_proto::v1 as wire;
 use muster_state::State;
 use tonic::{Status, Streaming};
 
-use super::{Call, ModelsApi, refused, source_status, version_status};
+use super::{Call, ModelsApi, refused, source_status};
 use crate::data_sets::relay::{self, Pieces, Replies};
 use crate::grpc::apply::namespace;
 use crate::models::Writers;
@@ -21,7 +20,7 @@ impl ModelsApi {
         id.namespace = namespace.to_string();
         audit::object(DATA_SETS, &id.namespace, &id.name);
         caller.require(AccessRole::Editor, Some(&namespace), "transfer files of data sets")?;
-        check_name(&id.name).map_err(version_status)?;
+        check_name(&id.name).map_err(refused)?;
 
         let name = id.name.clone();
         Ok(Call { api: self, catalog: Catalog::DataSets, caller, namespace, name, id: None })

@@ -26,17 +26,13 @@ use crate::agent::caches::NodeCaches;
 use crate::agent::calls::Calls;
 use crate::agent::config::{Config, CutOff};
 use crate::agent::containers::{Containers, NO_CONTAINERS};
-use crate::agent::convert;
 use crate::agent::data::{Layout, NodeData};
-use crate::agent::enrol;
 use crate::agent::environments::{MappedImages, gpu_target};
-use crate::agent::exec;
 use crate::agent::gpus::{GpuSettings, GpuWatch};
 use crate::agent::health::{BlockingCall, HealthScript, Source, watch_disk};
 use crate::agent::identity::Identity;
 use crate::agent::image_puller::{ImagePuller, images_folder};
 use crate::agent::kept_folders::KeptFolders;
-use crate::agent::lighthouse;
 use crate::agent::link::Link;
 use crate::agent::sent_folders::SentFolders;
 use crate::agent::step_folders::StepFolders;
@@ -46,6 +42,7 @@ use crate::agent::tunnels::Tunnels;
 use crate::agent::usage::NodeInspector;
 use crate::agent::watcher::Watcher;
 use crate::agent::witness::{PeerListener, SharedLeaseTracker};
+use crate::agent::{convert, enrol, exec, lighthouse};
 use crate::runtime::{AdoptedReplica, Config as RuntimeConfig, ProcessRuntime, Runtime};
 
 const RENEW_CERTIFICATE: TaskKind =
@@ -254,7 +251,7 @@ fn add_labels(machine: &mut Machine, config: &Config, containers: &Containers) {
     } else if !config.allows_other_users {
         machine.labels.insert(muster_model::annotations::OWNER_ONLY.into(), "true".into());
     }
-    if config.claims.as_deref().is_some_and(muster_shim::is_shared_file_system) {
+    if config.claims.as_deref().is_some_and(muster_host::paths::is_shared_file_system) {
         machine.labels.insert(muster_model::annotations::SHARED_CLAIMS.into(), "true".into());
     }
 }

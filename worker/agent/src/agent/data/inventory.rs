@@ -193,7 +193,7 @@ fn list_claims(root: &Path) -> io::Result<Vec<Directory>> {
 
 /// Lists `ROOT/PIPELINE/RUN`, if the root is on the node's own disk.
 fn list_runs(root: &Path) -> Vec<Directory> {
-    if !root.is_absolute() || muster_shim::is_shared_file_system(root) {
+    if !root.is_absolute() || muster_host::paths::is_shared_file_system(root) {
         return Vec::new();
     }
     // Most nodes have no such directory.

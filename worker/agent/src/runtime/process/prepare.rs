@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use muster_agent_core::launch::{self, NodeFacts};
 use muster_environments::{JobHistory, Users};
+use muster_host::paths::names_file_in;
 use muster_machine::GpuOffer;
 use muster_model::package_pins::PackagePins;
 use muster_model::{
@@ -20,25 +21,21 @@ use muster_model::{
 };
 use muster_privileges::{Confinement, access_files};
 use muster_service::{OnEnd, OnStop, TaskKind};
+use muster_shim::Failure;
 use muster_shim::machine::cgroup::{Cgroups, Limits};
 use muster_shim::machine::random;
 use muster_shim::record::{
     self, ContainerPlan, GpuIsolation, INHERITED_PREFIX, ImagePlan, LAUNCH_FILE, LAYERS_DIR,
     Launch, LogPlan, SHIM_LOG,
 };
-use muster_shim::{Failure, names_file_in};
 use tokio::sync::oneshot;
 
 use super::account::ReplicaAccount;
 use super::devices::Allocation;
-use super::directory;
-use super::gpu_access;
-use super::inheritance;
-use super::isolation;
-use super::kept_tmp;
 use super::kernels::KernelCache;
 use super::shared::{Key, Shared};
 use super::shim_link::ShimLink;
+use super::{directory, gpu_access, inheritance, isolation, kept_tmp};
 use crate::runtime::images::{ExecutionEnvironment, Gang, ImageLock, ImageRequest, Logins, Source};
 
 /// Tracks work on an image. The work ends soon after the last replica stops waiting for it. The

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
+use muster_host::originals::Originals;
+use muster_host::paths::without_parent_steps;
 use muster_model::run_record::RunRecord;
-use muster_shim::originals::Originals;
-use muster_shim::without_parent_steps;
 
 use crate::args::Global;
 use crate::cluster::folder;

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use muster_client::{Client, api};
 use muster_folders::outputs::{self, Area, OUTSIDE_SUFFIX};
 use muster_folders::{Entry, EntryKind, List};
+use muster_host::originals::{ANNOTATION, Originals, Shown};
+use muster_host::paths::without_parent_steps;
 use muster_model::observation::Output;
 use muster_model::run_record::RunRecord;
-use muster_shim::originals::{ANNOTATION, Originals, Shown};
-use muster_shim::without_parent_steps;
 use serde_json::Value;
 
 use crate::commands::run::node_files::namespace_option;

@@ -11,7 +11,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why an experiment got no suggestions or stopping rules.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     #[error("no suggestion service is configured for its algorithm any more")]
     NoSuggestionService,
     #[error("no service is configured for its early stopping algorithm any more")]
@@ -26,7 +26,7 @@ pub enum Error {
 
 /// Why a call to a service failed.
 #[derive(Debug, thiserror::Error)]
-pub enum ServiceError {
+pub(crate) enum ServiceError {
     #[error("{0}")]
     InvalidAddress(tonic::transport::Error),
     #[error("{0}; is it running?")]

@@ -51,7 +51,7 @@ pub fn python_at(interpreter: &Path, search: &SearchPath) -> Option<Python> {
 
 /// Returns the folders from which the Python of a virtual environment imports, or none if it cannot
 /// be read. They include those of `.pth` files and of editable installs.
-pub(crate) fn imported_folders(environment: &Path) -> Vec<PathBuf> {
+pub fn imported_folders(environment: &Path) -> Vec<PathBuf> {
     let found = find_sites(&environment.join("bin/python"), &SearchPath::default());
     let Some((_, sites)) = found else { return Vec::new() };
     let files = sites.iter().flat_map(|site| &site.entries);

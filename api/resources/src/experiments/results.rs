@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::experiments::{ConditionType, TrialStatus};
-use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::ObjectMeta;
 use serde_json::Value;
+
+use super::{ConditionType, TrialStatus};
+use crate::{ResourceStatus, UnreadableStatus};
 
 /// The trials of an experiment, with their parameters and results.
 pub struct ExperimentResults {
@@ -20,11 +21,11 @@ pub struct ExperimentResults {
     /// The names of the objective metric and of the additional ones.
     pub metrics: Vec<String>,
     /// The trials, in the order in which they were started.
-    pub trials: Vec<Trial>,
+    pub trials: Vec<TrialResult>,
 }
 
 /// A trial with its parameters and result.
-pub struct Trial {
+pub struct TrialResult {
     /// The name of the trial.
     pub name: String,
     /// The type of the trial's last condition.
@@ -44,7 +45,7 @@ pub struct Measured<'r> {
     /// The position of the trial in the experiment, counted from 1.
     pub number: usize,
     /// The trial itself.
-    pub trial: &'r Trial,
+    pub trial: &'r TrialResult,
     /// The objective value.
     pub result: f64,
 }
@@ -70,7 +71,7 @@ impl ExperimentResults {
             });
             let metrics: BTreeMap<String, String> = metrics.collect();
             let value = metrics.get(&metric).and_then(|value| value.trim().parse().ok());
-            trials.push(Trial {
+            trials.push(TrialResult {
                 name: trial.name().to_owned(),
                 state: status.conditions.state(),
                 status,

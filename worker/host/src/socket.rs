@@ -38,7 +38,7 @@ pub fn try_connect(directory: &Path, name: &str) -> io::Result<Option<UnixStream
 }
 
 /// Like [`try_connect`], for any address.
-pub(crate) fn try_connect_to(address: &SocketAddrUnix) -> io::Result<Option<UnixStream>> {
+pub fn try_connect_to(address: &SocketAddrUnix) -> io::Result<Option<UnixStream>> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let stream = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
     match rustix::net::connect(&stream, address) {

@@ -7,11 +7,11 @@
 use std::fs;
 use std::process::Command;
 
+use muster_commands::output::print_message;
 use muster_shim::machine::programs;
 use muster_shim::mpi::MPI_LAUNCHERS;
 
 use super::launcher::{FOLLOW_VARIABLE, Launcher, SEND_VARIABLE};
-use crate::output::print_message;
 
 /// The options of Open MPI and Hydra that take one value, without their dashes.
 const WITH_ONE_VALUE: &str = "H N am app bind-to binding bootstrap bootstrap-exec c cartofile cf \

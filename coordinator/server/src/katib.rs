@@ -5,6 +5,6 @@ mod describe;
 mod stopping;
 mod suggestions;
 
-pub use connection::{Error, ServiceError};
-pub use stopping::stopping_rules;
-pub use suggestions::suggest;
+pub(crate) use connection::Error;
+pub(crate) use stopping::stopping_rules;
+pub(crate) use suggestions::suggest;

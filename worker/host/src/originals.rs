@@ -70,7 +70,7 @@ impl Originals {
     }
 
     /// Returns the outermost directories that a repetition needs its own versions of.
-    pub(crate) fn roots(&self) -> Vec<&Path> {
+    pub fn roots(&self) -> Vec<&Path> {
         let mut all = BTreeSet::new();
         for path in self.protected() {
             let directories = path.ancestors().skip(usize::from(self.files.contains(path)));

@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures_util::Stream;
 use muster_proto::v1::GatewayBytes;
 use tokio::io::{AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf};
+use tokio_stream::Stream;
 use tokio_util::io::ReaderStream;
 use tonic::Streaming;
 

@@ -17,7 +17,7 @@ use super::describe::describe;
 ///
 /// # Errors
 /// When no service is configured for the algorithm, or the call fails.
-pub async fn stopping_rules(
+pub(crate) async fn stopping_rules(
     state: Arc<State>,
     namespace: String,
     experiment: String,

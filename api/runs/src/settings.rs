@@ -5,8 +5,6 @@ use std::path::Path;
 use muster_model::run_record::ParsedSettings;
 use serde_json::Value;
 
-use super::setting_text;
-
 const FILE_VALUE_START: &str = " (file: ";
 
 /// What a run is known to have got, whatever its files say.
@@ -49,7 +47,7 @@ fn is_key_of_group(name: &str, path: &Path, key: &str) -> bool {
 impl Given {
     /// Returns what is shown for a value of a file: that value, unless the run has got another one
     /// with its name. Only the program knows which it has used, so both are shown.
-    pub(super) fn beside(&self, path: &Path, key: &str, value: &Value) -> Value {
+    pub fn beside(&self, path: &Path, key: &str, value: &Value) -> Value {
         let parsed = self.parsed.iter().flatten().filter(|(_, it)| !it.is_null());
         let parsed = parsed.map(|(name, it)| (name.as_str(), setting_text(it, false)));
         let options = self.options.iter().rev().map(|(name, it)| (name.as_str(), it.clone()));
@@ -78,7 +76,7 @@ pub fn without_file_value(text: &str) -> &str {
 }
 
 /// Ignores how numbers, switches and lists are spelled.
-pub(crate) fn is_same_value(left: &str, right: &str) -> bool {
+pub fn is_same_value(left: &str, right: &str) -> bool {
     let words = |text: &str| -> Vec<String> {
         let words = text.split(['[', ']', ',', ' ', '"']).filter(|word| !word.is_empty());
         let plain = |word: &str| match word.parse::<f64>() {
@@ -89,6 +87,12 @@ pub(crate) fn is_same_value(left: &str, right: &str) -> bool {
         words.map(plain).collect()
     };
     words(left) == words(right)
+}
+
+/// Formats the value of a setting for a table.
+pub fn setting_text(value: &Value, is_uncertain: bool) -> String {
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    if is_uncertain { text + "?" } else { text }
 }
 
 #[cfg(test)]

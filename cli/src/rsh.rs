@@ -21,6 +21,11 @@ use std::process::{Command, ExitCode};
 
 use muster_client::api;
 use muster_client::api::exec_end::How;
+use muster_commands::exit::Failure;
+use muster_commands::output::print_message;
+use muster_commands::program::exit_status::exit_code;
+use muster_commands::program::{self, Input, Signals, Transport};
+use muster_commands::runtime::client;
 use muster_shim::mpi::{DaemonFailure, DaemonWatch, RunEnd, WATCH_VARIABLE, run_watched};
 use muster_shim::{AGENT_SOCKET, BINARY_VARIABLE};
 use uuid::Uuid;
@@ -28,11 +33,6 @@ use uuid::Uuid;
 use self::arguments::Call;
 use self::launcher::Launcher;
 use self::mpirun::INTEL_DAEMON;
-use crate::exit::Failure;
-use crate::output::print_message;
-use crate::program::exit_status::exit_code;
-use crate::program::{self, Input, Signals, Transport};
-use crate::runtime::client;
 
 /// The variables that hold Open MPI's remote shell: before version 5, and since.
 const REMOTE_SHELL_VARIABLES: [&str; 2] = ["OMPI_MCA_plm_rsh_agent", "PRTE_MCA_plm_ssh_agent"];

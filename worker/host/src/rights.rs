@@ -3,12 +3,11 @@
 use std::sync::OnceLock;
 
 use nix::errno::Errno;
+use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{ForkResult, fork};
 use rustix::thread::{CapabilitySet, capabilities};
-
-use crate::mounts::enter_mount_namespace;
 
 /// Checks that replicas can have mounts of their own: directly as root, and otherwise in a user
 /// namespace.
@@ -26,7 +25,7 @@ pub fn check_mounts() -> nix::Result<()> {
 
 /// Checks that this process could mount in a new user namespace. Ubuntu's AppArmor rule lets a
 /// process enter one, which it cannot leave, and then denies it every capability there.
-pub(crate) fn check_user_namespaces() -> nix::Result<()> {
+pub fn check_user_namespaces() -> nix::Result<()> {
     static RESULT: OnceLock<nix::Result<()>> = OnceLock::new();
     *RESULT.get_or_init(|| try_mount(CloneFlags::CLONE_NEWUSER))
 }
@@ -71,4 +70,12 @@ pub fn how_to_allow_mounts() -> &'static str {
          user.max_user_namespaces, or on Ubuntu the AppArmor profile in \
          docs/reference/cluster/machines.md)"
     }
+}
+
+/// Moves this thread to a new mount namespace, to which the machine's mounts propagate but not
+/// back.
+pub fn enter_mount_namespace() -> nix::Result<()> {
+    unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS)?;
+    let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
+    mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)
 }

@@ -17,7 +17,7 @@ use super::describe::describe;
 ///
 /// # Errors
 /// When no service is configured for the algorithm, or the call fails.
-pub async fn suggest(state: Arc<State>, experiment: ObjectKey) -> Result<Reply, Error> {
+pub(crate) async fn suggest(state: Arc<State>, experiment: ObjectKey) -> Result<Reply, Error> {
     let snapshot = Arc::clone(&state);
     let described = tokio::task::spawn_blocking(move || describe(&snapshot, &experiment)).await;
     let request = described.ok().transpose()?.flatten().ok_or(Error::NoSuggestionService)?;

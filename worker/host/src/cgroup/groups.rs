@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 
 use super::{Tree, TreeKind, descendants};
-use crate::machine::memory::counter;
+use crate::memory::counter;
 
 /// The period of a CPU quota, in microseconds; the kernel's default.
 pub const CPU_PERIOD_MICROS: u64 = 100_000;

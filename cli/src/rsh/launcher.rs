@@ -5,11 +5,10 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 
+use muster_commands::exit::Failure;
 use muster_shim::mpi::{
     ENVIRONMENT_DIR_VARIABLE, LAUNCHER_VARIABLE, LauncherFacts, WATCH_VARIABLE,
 };
-
-use crate::exit::Failure;
 
 /// The variable in which the wrapper of `mpirun` lists, separated by spaces, the variables that the
 /// remote shell sends in its place. `*` stands for all.

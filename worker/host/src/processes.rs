@@ -45,7 +45,7 @@ pub struct Process {
 
 impl Process {
     /// Returns `None` if the process does not exist or is a zombie.
-    pub(crate) fn read(pid: i32) -> Option<Self> {
+    pub fn read(pid: i32) -> Option<Self> {
         let ProcessStat { parent, group, started, .. } =
             ProcessStat::read(pid).filter(|stat| stat.state != 'Z')?;
         Some(Self { pid: Pid::from_raw(pid)?, parent, group, started })
@@ -160,7 +160,7 @@ pub fn is_data_loader_worker(process: &Process) -> bool {
 
 /// Whether a process is the fork server of Python's `multiprocessing`. Since Python 3.14, it is the
 /// parent of a data loader's workers by default.
-pub(crate) fn is_multiprocessing_server(process: &Process) -> bool {
+pub fn is_multiprocessing_server(process: &Process) -> bool {
     let command_of = |pid: i32| fs::read(format!("/proc/{pid}/cmdline"));
     let Ok(command) = command_of(process.pid.as_raw_pid()) else { return false };
     // Its forks keep its command line.

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use muster_apiserver::is_own_connection;
 use muster_proto::v1::notebooks_client::NotebooksClient;
 use muster_proto::v1::{NotebookLink, NotebookLinkRequest};
-use muster_sessions::byte_stream::{BUFFER_BYTES, deliver, outbound};
-use muster_trust::{Credentials, is_transport_error};
+use muster_trust::{Credentials, is_own_connection, is_transport_error};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+
+use crate::byte_stream::{BUFFER_BYTES, deliver, outbound};
 
 /// A fixed port keeps open tabs working after the proxy has been restarted.
 const DEFAULT_PORT: u16 = 7446;
