@@ -116,6 +116,7 @@ mod tests {
 
     use flate2::Compression;
     use flate2::write::GzEncoder;
+    use muster_kinds::pipelines::Package;
 
     use super::*;
 
@@ -142,6 +143,10 @@ mod tests {
         archive.into_inner().unwrap().finish().unwrap()
     }
 
+    fn read(bytes: &[u8]) -> Result<Package, Box<dyn std::error::Error>> {
+        Ok(Package::read(&unpack(bytes)?)?)
+    }
+
     #[test]
     fn pipelines_are_found_in_whatever_they_come() {
         let plain = read(TEXT.as_bytes()).unwrap();
@@ -166,7 +171,7 @@ mod tests {
             (zip(&[("a.yaml", &spaces)]), "the pipeline has more than"),
             (zip(&empty_files), "more than 10000 files"),
         ] {
-            let message = read(&bytes).unwrap_err().message;
+            let message = read(&bytes).unwrap_err().to_string();
             assert!(message.contains(expected), "{message}");
         }
     }
@@ -186,7 +191,7 @@ mod tests {
             (zip(&[("a.yaml", TEXT), ("b.yaml", TEXT)]), "it has 2"),
             (tar_gz(&[("a.yaml", TEXT), ("b.yaml", TEXT)]), "it has 2"),
         ] {
-            let message = read(&bytes).unwrap_err().message;
+            let message = read(&bytes).unwrap_err().to_string();
             assert!(message.contains(expected), "{message}");
         }
     }

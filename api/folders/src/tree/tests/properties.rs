@@ -153,7 +153,7 @@ proptest! {
             let result = block_on(copy(stream(&data, 16, &data), &target));
             prop_assert_eq!(target.exists(), result.is_ok(), "{:?}", result);
 
-            remove(&target).unwrap();
+            muster_disk::remove_tree(&target).unwrap();
             prop_assert_eq!(fs::read_dir(to.path()).unwrap().count(), 1);
         }
         prop_assert_eq!(describe(&other), before);
