@@ -80,8 +80,7 @@ pub struct Job {
     /// Whether the job has a finalizer, which keeps the record after deletion until it is removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
-    /// The authenticated user who submitted the job, or who last changed what it runs. `None` if that is
-    /// not known.
+    /// The user who submitted the job, or who last changed what it runs, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<UserName>,
     /// Whether the owner had a Unix account when they became the owner. Otherwise the job keeps the
@@ -94,8 +93,7 @@ pub struct Job {
     /// See [`Self::run_number`]. `None` for the first run of a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) run: Option<muster_model::RunNumber>,
-    /// The runtime that a TrainJob was created with, as JSON, unless that is built in. Updates of
-    /// the job use it, whatever has become of the original.
+    /// A copy of a TrainJob's runtime as JSON, for updates of the job. `None` for a built-in one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime: Option<String>,
 }

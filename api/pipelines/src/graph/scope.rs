@@ -69,7 +69,7 @@ impl Scope<'_> {
 
     /// Returns an input of the DAG. The SDK fails to hand some parameters down into groups, so a
     /// missing one is looked up in the DAGs around it, as far as the pipeline that defines it.
-    /// It never hands down the field of a loop's item in an f-string, so that is read from the item.
+    /// The field of a loop's item in an f-string is never handed down, and is read from the item.
     pub(super) fn parameter(&self, name: &str) -> Option<Value> {
         let parameters = &self.inputs.parameters;
         if let Some(value) = parameters.get(name) {

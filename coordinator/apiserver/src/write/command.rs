@@ -49,7 +49,7 @@ impl Accepted {
                         Admission::Job(new)
                             if resource.keeps_gang(&old.manifest, &new.manifest) =>
                         {
-                            // A job that was stored without its sizes becomes elastic when it is scaled.
+                            // A job stored without its sizes becomes elastic when it is scaled.
                             let is_elastic =
                                 job.gang.elastic.is_some() || new.gang.size() != job.gang.size();
                             let elastic = if is_elastic { new.gang.elastic } else { None };

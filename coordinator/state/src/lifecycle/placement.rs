@@ -12,8 +12,8 @@ use crate::record::{Job, Replica, RoleTally, replica_id};
 use crate::training::LocalCheckpoints;
 
 /// Whether a replica may restart on its current node: it still has its slot, and the node exists,
-/// is reachable, has not refused its CUDA, is neither cordoned nor tainted against it, and takes the
-/// jobs of its user. As in Kubernetes, other labels only matter for a new placement.
+/// is reachable, has not refused its CUDA, is neither cordoned nor tainted against it, and takes
+/// the jobs of its user. As in Kubernetes, other labels only matter for a new placement.
 pub(super) fn may_stay(draft: &Draft<'_>, id: ReplicaId) -> bool {
     draft.replica(id).is_some_and(|replica| {
         let role = draft.expect_job(id.job).gang.role(replica.role);

@@ -35,31 +35,31 @@ fn what_says_the_same_is_no_change() {
 
 #[test]
 fn policies_and_metadata_may_change() {
-    for (path, value, in_spec) in [
-        ("spec.runPolicy.suspend", json!(true), true),
+    for (path, value, is_expanded) in [
+        ("spec.runPolicy.suspend", json!(true), false),
         ("spec.runPolicy.ttlSecondsAfterFinished", json!(5), true),
         ("spec.runPolicy.backoffLimit", json!(5), true),
         ("spec.runPolicy.activeDeadlineSeconds", json!(5), true),
         ("spec.runPolicy.cleanPodPolicy", json!("All"), true),
         ("spec.runPolicy.schedulingPolicy.minAvailable", json!(2), true),
-        ("spec.runPolicy", json!({}), true),
+        ("spec.runPolicy", json!({}), false),
         ("metadata.labels.a", json!("b"), false),
         ("metadata.annotations.a", json!("b"), false),
         ("metadata.annotations.muster!dev/submit-dir", json!("/x"), false),
         ("metadata.finalizers", json!(["a.b/c"]), false),
     ] {
         match update(&[(path, value)]) {
-            // Only a changed spec can change the gang.
-            Ok(Some(Admission::Job(_))) => assert!(in_spec, "{path}"),
-            Ok(Some(Admission::Object(_))) => assert!(!in_spec, "{path}"),
+            // A suspension keeps the gang, like a change of the metadata.
+            Ok(Some(Admission::Job(_))) => assert!(is_expanded, "{path}"),
+            Ok(Some(Admission::Object(_))) => assert!(!is_expanded, "{path}"),
             other => panic!("{path}: {other:?}"),
         }
     }
-    let Ok(Some(Admission::Job(admitted))) = update(&[("spec.runPolicy.suspend", json!(true))])
-    else {
+    let Ok(Some(admission)) = update(&[("spec.runPolicy.suspend", json!(true))]) else {
         panic!("suspend may change");
     };
-    assert!(admitted.gang.run_policy.suspend);
+    let manifest = admission.manifest();
+    assert!(crate::Resource::of_manifest(manifest).unwrap().suspends(manifest));
 }
 
 #[test]
