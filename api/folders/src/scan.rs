@@ -633,8 +633,12 @@ mod tests {
         fs::rename(&shallow, deep.join("data")).unwrap();
 
         let limits = Limits { bytes: 100, entries: 100 };
-        let walked = Walked::new(folder.path(), &Additions::default(), limits);
+        let walked = Walked::new(&deep, &Additions::default(), limits);
         let Err(Error::Unreadable(files)) = walked else { panic!("the file was not reported") };
         assert!(files.iter().any(|file| file.contains(&name)), "{files:?}");
+
+        // Seen from the top, its folder is too deep to be entered, which the user is told.
+        let walked = Walked::new(folder.path(), &Additions::default(), limits).unwrap();
+        assert_eq!((walked.files.len(), walked.left_out.len()), (0, 1));
     }
 }
