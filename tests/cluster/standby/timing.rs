@@ -2,8 +2,8 @@
 
 use super::Project;
 
-/// Spends a given time in imports, and then keeps every core busy. Its low priority leaves the cores
-/// to other tests, but they do not count as idle.
+/// Spends a given time in imports, and then keeps every core busy. Its low priority leaves the
+/// cores to other tests, but they do not count as idle.
 const BUSY: &str = "import os, sys
 import slow_imports
 cores = sorted(os.sched_getaffinity(0))

@@ -85,7 +85,7 @@ mod tests {
             field(format!("{CONTAINER}.resources.limits.memory"), "wrong"),
             field(format!("{CONTAINER}.env[2].name"), "wrong"),
             field(format!("{CONTAINER}.imagePullPolicy"), "wrong"),
-            field("spec.nprocPerNode".into(), ""),
+            field("spec.nprocPerNode".into(), "wrong"),
         ];
         let code = ErrorCode::INVALID_MANIFEST.to_string();
         let refused = with_flags(vec![api::Refused { code, fields, ..Default::default() }]);
@@ -96,7 +96,7 @@ mod tests {
                 "--memory: wrong",
                 "--env: wrong",
                 &format!("{CONTAINER}.imagePullPolicy: wrong"),
-                "--nproc-per-node: spec.nprocPerNode: wrong",
+                "--nproc-per-node: wrong",
             ]
         );
     }
