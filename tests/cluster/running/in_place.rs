@@ -341,3 +341,28 @@ fn the_files_that_a_manifest_destroys_are_given_back() {
     let expected = [Some("mine".to_owned()), Some("rows".to_owned()), None];
     assert_eq!(["train.py", "data/rows.csv", "notes.txt"].map(read), expected);
 }
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_run_keeps_what_a_worker_writes_after_the_master_has_ended() {
+    let Some(project) = project() else { return };
+    let script = "if [ $RANK = 0 ]; then until [ -s shard.txt ]; do sleep 0.05; done; exit; fi
+        echo first >shard.txt; until [ -e .go ]; do sleep 0.05; done
+        echo second >>shard.txt; echo late >late.txt";
+    let manifest = Job::shell("shards", 1, script).write(project.instance.data());
+    let manifest = fs::read_to_string(manifest).unwrap();
+    project.write("job.json", &manifest);
+    muster(&project, "run --detach job.json").ok();
+    until("only the Worker is left", || {
+        project.instance.job("shards").filter(|job| job["gangPhase"] == "Draining")
+    });
+    project.write(".go", "");
+    project.instance.wait_for_phase("shards", "Succeeded");
+
+    project.write("shard.txt", "overwritten");
+    muster(&project, "cp job://shards@1 fetched").ok();
+
+    let read = |name: &str| fs::read_to_string(project.folder.join("fetched").join(name)).unwrap();
+    assert_eq!(read("shard.txt"), "first\nsecond\n");
+    assert_eq!(read("late.txt"), "late\n");
+}

@@ -16,12 +16,14 @@ const MAX_NOTIFIED_RUNS: usize = 100;
 
 impl Draft<'_> {
     pub(crate) fn record_observation(&mut self, id: ReplicaId, run: &ObservedRun) {
-        if id.rank != Rank(0) {
+        let mut record = self.provenance(id.job);
+        let node = self.replica(id).map(|replica| replica.node);
+        // The last replica on the first one's node reports what was written after that had ended.
+        if id.rank != Rank(0) && record.observer != node {
             return;
         }
-        let mut record = self.provenance(id.job);
         self.release_value(record.observation.take());
-        record.observer = self.replica(id).map(|replica| replica.node);
+        record.observer = node;
         record.observation = self.share_value(&run.observation);
         if run.code.is_some() {
             record.observed_code.clone_from(&run.code);

@@ -14,6 +14,7 @@ mod originals;
 mod outputs;
 mod places;
 mod searching;
+mod siblings;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -40,6 +41,8 @@ use self::ledger::Ledger;
 pub(super) use self::locating::{Verdict, find_files, find_mounted, list_outputs};
 use self::outputs::{names_of, not_kept_warning};
 use self::places::{Places, are_nested, folder_of, overlap};
+use self::siblings::Siblings;
+pub(super) use self::siblings::{begin_replica, end_replica};
 use super::directory;
 use super::shared::{Key, Shared};
 use crate::runtime::contract::EventKind;
@@ -62,6 +65,7 @@ pub(super) struct ObservedRuns {
     /// The latest runs that have written outside their own places, the oldest first.
     distant_writers: Mutex<VecDeque<(Uid, Rival)>>,
     copying: Copying,
+    siblings: Siblings,
 }
 
 /// One generation of a run.
@@ -181,16 +185,29 @@ impl Watch {
     }
 
     /// Reports the code and the outputs, and begins to copy those.
-    pub(super) async fn finish(self, has_run: bool, has_succeeded: bool) {
+    async fn finish(self, has_run: bool, has_succeeded: bool) -> Option<Finished> {
         let shared = Arc::clone(&self.shared);
         let run = Arc::clone(&self.run);
         let sources = self.sources.clone();
-        let finished =
-            in_background(SCAN_TIMEOUT, move || run.end(&shared, sources.as_deref(), has_run));
-        let Some(Ended { report, outputs, mut notices, copies }) = finished.await else {
+        let ending = move || run.end(&shared, sources.as_deref(), has_run);
+        let (report, notices) = self.report_end(ending, has_succeeded).await?;
+        self.notify(notices.clone()).await;
+        Some(Finished { watch: self, report, notices })
+    }
+
+    /// Lists the outputs, copies and reports them. Returns the report without them, and the notices
+    /// for the user.
+    async fn report_end(
+        &self,
+        list: impl FnOnce() -> io::Result<Ended> + Send + 'static,
+        has_succeeded: bool,
+    ) -> Option<(RunReport, Vec<String>)> {
+        let listed = in_background(SCAN_TIMEOUT, list).await;
+        let Some(Ended { report, outputs, mut notices, copies }) = listed else {
             let text = "the node cannot list the outputs of this run, so no copy is kept, and the \
                 next run may overwrite them; the agent's log says why";
-            return self.notify(self.run.is_observed.then(|| text.to_owned())).await;
+            self.notify(self.run.is_observed.then(|| text.to_owned())).await;
+            return None;
         };
 
         let copied = copies.start();
@@ -207,10 +224,10 @@ impl Watch {
             }
         }
         let is_durable = |it: &Output| lacking.as_ref().is_some_and(|all| !all.contains(&it.path));
-        if let Some(report) = self.run.with_outputs(report, outputs, is_durable) {
+        if let Some(report) = self.run.with_outputs(report.clone(), outputs, is_durable) {
             self.send(report).await;
         }
-        self.notify(notices).await;
+        Some((report, notices))
     }
 
     async fn send(&self, report: RunReport) {
@@ -220,6 +237,36 @@ impl Watch {
     async fn notify(&self, notices: impl IntoIterator<Item = String>) {
         for text in Vec::from_iter(notices) {
             self.shared.emit(self.key, EventKind::Notice { text }).await;
+        }
+    }
+}
+
+/// The observation of a replica that has ended, and what it has reported.
+struct Finished {
+    watch: Watch,
+    report: RunReport,
+    notices: Vec<String>,
+}
+
+impl Finished {
+    /// Adds the outputs that other replicas have written since. `last` reports them, because no
+    /// event may follow the exit of the first replica.
+    async fn list_again(self, last: Key) {
+        let Self { mut watch, report, notices: sent } = self;
+        watch.key = last;
+        let shared = Arc::clone(&watch.shared);
+        let run = Arc::clone(&watch.run);
+        let sources = watch.sources.clone();
+        let listing = move || {
+            let ended_ns = current_time();
+            let trace = run.trace_until(ended_ns);
+            let listed =
+                outputs::update(&shared, &run, &trace.journal, sources.as_deref(), ended_ns)?;
+            let copies = copies::prepare(&shared, &run, &listed.outputs);
+            Ok(Ended { report, outputs: listed.outputs, notices: listed.notices, copies })
+        };
+        if let Some((_, notices)) = watch.report_end(listing, true).await {
+            watch.notify(notices.into_iter().filter(|notice| !sent.contains(notice))).await;
         }
     }
 }
@@ -372,8 +419,7 @@ impl Run {
         has_run: bool,
     ) -> io::Result<Ended> {
         let ended_ns = self.unseen_exit_ns.unwrap_or_else(current_time);
-        let trace = Rival { ended_ns: Some(ended_ns), ..self.as_rival() };
-        *self.trace.lock() = Some(trace.clone());
+        let trace = self.trace_until(ended_ns);
 
         let report = match sources {
             Some(sources) => sources.report(self, &trace.journal, true)?,
@@ -397,6 +443,13 @@ impl Run {
         }
         let copies = copies::prepare(shared, self, &listed.outputs);
         Ok(Ended { report, outputs: listed.outputs, notices: listed.notices, copies })
+    }
+
+    /// Tells other runs that this one has ended, and returns what they see of it. Blocks.
+    fn trace_until(&self, ended_ns: i64) -> Rival {
+        let trace = Rival { ended_ns: Some(ended_ns), ..self.as_rival() };
+        *self.trace.lock() = Some(trace.clone());
+        trace
     }
 
     /// Completes the last report. Returns `None` if there is nothing to tell the coordinator.

@@ -29,7 +29,7 @@ use super::kept_tmp;
 use super::kernels;
 use super::merge;
 use super::models;
-use super::observed_run::{Watch, foreign_weights};
+use super::observed_run::{self, Watch, foreign_weights};
 use super::prepare::{self, Environments, Purpose, StartedShim};
 use super::sent_matches;
 use super::set_aside;
@@ -359,6 +359,7 @@ impl Replica {
         let key = self.key;
         let mut eviction = None;
         let is_adopted = shim.child.is_none() && shim.start_permit.is_none();
+        observed_run::begin_replica(&shared, key);
         let watch = tokio::select! {
             watch = Watch::begin(&shared, key, &shim.launch, is_adopted) => watch,
             // The program has not started, and may be waiting for the copies of another run.
@@ -381,10 +382,9 @@ impl Replica {
             never = evict => never,
             never = Watch::report_changes(watch.as_ref()) => never,
         };
-        if let Some(watch) = watch {
-            let has_run = !matches!(exit.status, ExitStatus::NeverStarted);
-            watch.finish(has_run, exit.status.is_success()).await;
-        }
+        let has_run = !matches!(exit.status, ExitStatus::NeverStarted);
+        let has_succeeded = exit.status.is_success();
+        Box::pin(observed_run::end_replica(&shared, key, watch, has_run, has_succeeded)).await;
 
         kernels::release(&shared, &shim.launch);
 

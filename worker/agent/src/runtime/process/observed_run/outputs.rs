@@ -82,7 +82,19 @@ pub(super) fn list(
     let (Some(journal), false) = (journal, is_listed) else {
         return Ok(Listed { outputs: earlier.outputs, notices: Vec::new() });
     };
+    update(shared, run, journal, sources, ended_ns)
+}
 
+/// Adds what this generation has written to the recorded outputs. Blocks.
+pub(super) fn update(
+    shared: &Shared,
+    run: &Run,
+    journal: &Journal,
+    sources: Option<&Sources>,
+    ended_ns: i64,
+) -> io::Result<Listed> {
+    let logs = shared.data.logs_of(&run.job);
+    let earlier = run.access(|| Record::read(&logs))??.unwrap_or_default();
     let is_first = run.generation <= Generation(1);
     let started_ns = if is_first { Some(run.started_ns) } else { earlier.started_ns };
     let mut listed = Listed::default();
