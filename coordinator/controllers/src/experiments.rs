@@ -281,7 +281,7 @@ impl Experiment<'_> {
         let mut silent = self.trials_in(TrialPhase::MetricsUnavailable).filter(|key| {
             let trial = self.view.state.tables().objects.get(key);
             let curves = trial.and_then(|trial| objective_curves(self.view, &trial.uid));
-            curves.is_some_and(|curves| counts(&curves))
+            curves.is_some_and(&counts)
         });
         self.trials_in(TrialPhase::MetricsUnavailable).nth(MAX_SILENT_TRIALS - 1).is_some()
             && !phases.into_iter().flat_map(|phase| self.trials_in(phase)).any(has_reported)

@@ -13,9 +13,12 @@ use crate::state::State;
 /// How long a job waits for replicas that show no sign of work.
 pub const IDLE_LIMIT: Millis = Millis(600_000);
 
+/// The replicas that a finishing gang waits for, with their nodes.
+type Awaited = Vec<(ReplicaId, NodeId)>;
+
 impl State {
-    /// Returns each gang that is finishing, with the replicas that it waits for and their nodes.
-    pub fn finishing_gangs(&self) -> Vec<(JobId, Fence, Vec<(ReplicaId, NodeId)>)> {
+    /// Returns each gang that is finishing, with the replicas that it waits for.
+    pub fn finishing_gangs(&self) -> Vec<(JobId, Fence, Awaited)> {
         let gangs = self.tables().gangs.iter();
         let finishing = gangs.filter(|(_, gang)| gang.phase == GangPhase::Finishing);
         let with_replicas = finishing.filter_map(|(id, gang)| {
