@@ -10,7 +10,7 @@ import pytest
 
 from muster import _callbacks
 from muster._connection import Error
-from muster._folders import CheckpointId, Folders
+from muster._folders import Folders
 from muster._ranks import Ranks
 from muster._saver import Saver
 from muster._shards import verify
