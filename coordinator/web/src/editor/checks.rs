@@ -1,7 +1,7 @@
 //! Finds what is wrong with a draft, and at which step.
 //!
-//! Admission accepts a pipeline whose inputs are unconnected or mistyped, because the SDK's compiler
-//! has checked that. Nothing has checked a draft, so its connections are checked here.
+//! Admission accepts a pipeline whose inputs are unconnected or mistyped, because the SDK's
+//! compiler has checked that. Nothing has checked a draft, so its connections are checked here.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
