@@ -34,7 +34,7 @@ pub(super) struct Revision {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) pins: Vec<ModelPin>,
     /// Always true once the state is migrated. A leader of the previous release needs it.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_current_results: bool,
     /// The version of their Secrets. Replicas that fail are replaced when it changes, without
     /// waiting for their backoff.
