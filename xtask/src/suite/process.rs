@@ -54,15 +54,22 @@ pub(super) struct Finished {
 }
 
 impl Finished {
-    /// Returns the output from the first panic on, or else its end. The viewer of a CI log may show
-    /// only the last of thousands of lines.
+    /// Returns the output from the first panic on, without its middle if it is long. The viewer of
+    /// a CI log may show only the last of thousands of lines.
     pub(super) fn failure_excerpt(&self) -> String {
         let lines: Vec<&str> = self.output.lines().collect();
         let panic = lines.iter().position(|line| line.contains(PANICKED));
         let first = panic.unwrap_or(lines.len().saturating_sub(EXCERPT_LINES));
 
+        let mut lines = lines[first..].to_vec();
+        // The end shows how far the programs of a test have come before a wait timed out.
+        if lines.len() > EXCERPT_LINES {
+            let middle = EXCERPT_LINES / 2..=lines.len() - EXCERPT_LINES / 2;
+            drop(lines.splice(middle, ["[...]"]));
+        }
+
         let mut excerpt = String::new();
-        for line in lines[first..].iter().take(EXCERPT_LINES) {
+        for line in lines {
             excerpt.extend(line.chars().take(EXCERPT_LINE_CHARS));
             excerpt.push('\n');
         }
@@ -200,8 +207,9 @@ mod tests {
         let noise = "noise\n".repeat(2 * EXCERPT_LINES);
 
         let panic = "thread 'a' panicked at a.rs:1:1:\nthe reason\n";
-        let panicked = excerpt(format!("{noise}{panic}{noise}"));
+        let panicked = excerpt(format!("{noise}{panic}{noise}the last line"));
         assert!(panicked.starts_with(panic), "{panicked}");
+        assert!(panicked.ends_with("noise\nthe last line\n"), "{panicked}");
         assert_eq!(panicked.lines().count(), EXCERPT_LINES);
 
         let killed = excerpt(format!("{noise}the test was killed"));
