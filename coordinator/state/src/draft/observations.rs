@@ -19,7 +19,8 @@ impl Draft<'_> {
         let mut record = self.provenance(id.job);
         let node = self.replica(id).map(|replica| replica.node);
         // The last replica on the first one's node reports what was written after that had ended.
-        if id.rank != Rank(0) && record.observer != node {
+        let first = self.replica(ReplicaId { rank: Rank(0), ..id }).map(|replica| replica.node);
+        if id.rank != Rank(0) && first.or(record.observer) != node {
             return;
         }
         self.release_value(record.observation.take());

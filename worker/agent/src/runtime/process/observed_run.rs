@@ -39,9 +39,9 @@ pub(crate) use self::copies::KEPT_DIR;
 use self::copies::{Copies, Copying, Failed};
 use self::ledger::Ledger;
 pub(super) use self::locating::{Verdict, find_files, find_mounted, list_outputs};
-use self::outputs::{names_of, not_kept_warning};
+use self::outputs::{Listed, names_of, not_kept_warning};
 use self::places::{Places, are_nested, folder_of, overlap};
-use self::siblings::Siblings;
+use self::siblings::{Listing, Siblings};
 pub(super) use self::siblings::{begin_replica, end_replica};
 use super::directory;
 use super::shared::{Key, Shared};
@@ -185,14 +185,19 @@ impl Watch {
     }
 
     /// Reports the code and the outputs, and begins to copy those.
-    async fn finish(self, has_run: bool, has_succeeded: bool) -> Option<Finished> {
+    async fn finish(
+        self,
+        listing: Listing,
+        has_run: bool,
+        has_succeeded: bool,
+    ) -> Option<Finished> {
         let shared = Arc::clone(&self.shared);
         let run = Arc::clone(&self.run);
         let sources = self.sources.clone();
-        let ending = move || run.end(&shared, sources.as_deref(), has_run);
-        let (report, notices) = self.report_end(ending, has_succeeded).await?;
+        let ending = move || run.end(&shared, sources.as_deref(), listing, has_run);
+        let (report, notices) = self.report_end(ending, listing, has_succeeded).await?;
         self.notify(notices.clone()).await;
-        Some(Finished { watch: self, report, notices })
+        Some(Finished { watch: self, report, notices, has_succeeded })
     }
 
     /// Lists the outputs, copies and reports them. Returns the report without them, and the notices
@@ -200,6 +205,7 @@ impl Watch {
     async fn report_end(
         &self,
         list: impl FnOnce() -> io::Result<Ended> + Send + 'static,
+        listing: Listing,
         has_succeeded: bool,
     ) -> Option<(RunReport, Vec<String>)> {
         let listed = in_background(SCAN_TIMEOUT, list).await;
@@ -218,8 +224,11 @@ impl Watch {
         {
             let lacking = lacking.insert(BTreeSet::new());
             if let Some(Failed { outputs, error }) = failed {
-                let warn = |names: String| not_kept_warning(&names, &error.to_string());
-                notices.extend(names_of(&outputs).map(warn));
+                // Another replica may still be writing them, and the second listing tries again.
+                if listing != Listing::First {
+                    let warn = |names: String| not_kept_warning(&names, &error.to_string());
+                    notices.extend(names_of(&outputs).map(warn));
+                }
                 lacking.extend(outputs.into_iter().map(|output| output.path));
             }
         }
@@ -246,26 +255,23 @@ struct Finished {
     watch: Watch,
     report: RunReport,
     notices: Vec<String>,
+    has_succeeded: bool,
 }
 
 impl Finished {
     /// Adds the outputs that other replicas have written since. `last` reports them, because no
     /// event may follow the exit of the first replica.
     async fn list_again(self, last: Key) {
-        let Self { mut watch, report, notices: sent } = self;
+        let Self { mut watch, report, notices: sent, has_succeeded } = self;
         watch.key = last;
         let shared = Arc::clone(&watch.shared);
         let run = Arc::clone(&watch.run);
         let sources = watch.sources.clone();
-        let listing = move || {
-            let ended_ns = current_time();
-            let trace = run.trace_until(ended_ns);
-            let listed =
-                outputs::update(&shared, &run, &trace.journal, sources.as_deref(), ended_ns)?;
-            let copies = copies::prepare(&shared, &run, &listed.outputs);
-            Ok(Ended { report, outputs: listed.outputs, notices: listed.notices, copies })
+        let list = move || {
+            let trace = run.trace_until(current_time());
+            run.list(&shared, sources.as_deref(), Listing::Second, Some(&trace), report)
         };
-        if let Some((_, notices)) = watch.report_end(listing, true).await {
+        if let Some((_, notices)) = watch.report_end(list, Listing::Second, has_succeeded).await {
             watch.notify(notices.into_iter().filter(|notice| !sent.contains(notice))).await;
         }
     }
@@ -317,7 +323,7 @@ pub(super) async fn end_unseen(
 
         let mut reports = BTreeMap::new();
         for (key, run) in runs.iter().filter(|(_, run)| run.found != Some(Found::Running)) {
-            let ended = run.end(&shared, None, true).inspect_err(log);
+            let ended = run.end(&shared, None, Listing::Only, true).inspect_err(log);
             let Ok(Ended { report, outputs, notices, copies }) = ended else { continue };
             // No event may follow an exit.
             for notice in notices {
@@ -411,38 +417,50 @@ impl Run {
         Ok(Some(run))
     }
 
-    /// Lists the outputs, and plans their copies. Blocks.
+    /// Reports the code, lists the outputs, and plans their copies. Blocks.
     fn end(
         &self,
         shared: &Arc<Shared>,
         sources: Option<&Sources>,
+        listing: Listing,
         has_run: bool,
     ) -> io::Result<Ended> {
-        let ended_ns = self.unseen_exit_ns.unwrap_or_else(current_time);
-        let trace = self.trace_until(ended_ns);
-
+        let trace = self.trace_until(self.unseen_exit_ns.unwrap_or_else(current_time));
         let report = match sources {
             Some(sources) => sources.report(self, &trace.journal, true)?,
             None => self.empty_report(),
         };
-        let journal = has_run.then_some(&trace.journal);
-        let mut listed = outputs::list(shared, self, journal, sources, ended_ns)?;
-        listed.notices.extend(sources.and_then(|sources| sources.lacking_warning(&trace.journal)));
-        let replaced = self.access(|| originals::give_back(shared, self)).flatten();
-        listed.notices.extend(replaced.unwrap_or_else(|error| {
+        let mut ended = self.list(shared, sources, listing, has_run.then_some(&trace), report)?;
+        ended.notices.extend(sources.and_then(|sources| sources.lacking_warning(&trace.journal)));
+        Ok(ended)
+    }
+
+    /// Lists the outputs, and plans their copies. `trace` is `None` if this generation has not
+    /// started. Blocks.
+    fn list(
+        &self,
+        shared: &Arc<Shared>,
+        sources: Option<&Sources>,
+        listing: Listing,
+        trace: Option<&Rival>,
+        report: RunReport,
+    ) -> io::Result<Ended> {
+        let Listed { outputs, mut notices } = outputs::list(shared, self, trace, sources, listing)?;
+        let replaced = self.access(|| originals::give_back(shared, self, listing)).flatten();
+        notices.extend(replaced.unwrap_or_else(|error| {
             Some(format!("the earlier versions of the files that it changed are lost: {error}"))
         }));
 
         let is_distant = |it: &Output| !self.places.contains(&self.places.folder.join(&it.path));
-        if listed.outputs.iter().any(is_distant) {
+        if let Some(trace) = trace.filter(|_| outputs.iter().any(is_distant)) {
             let mut writers = shared.observed_runs.distant_writers.lock();
-            writers.push_back((self.job.clone(), trace));
+            writers.push_back((self.job.clone(), trace.clone()));
             if writers.len() > MAX_DISTANT_WRITERS {
                 writers.pop_front();
             }
         }
-        let copies = copies::prepare(shared, self, &listed.outputs);
-        Ok(Ended { report, outputs: listed.outputs, notices: listed.notices, copies })
+        let copies = copies::prepare(shared, self, &outputs, listing);
+        Ok(Ended { report, outputs, notices, copies })
     }
 
     /// Tells other runs that this one has ended, and returns what they see of it. Blocks.

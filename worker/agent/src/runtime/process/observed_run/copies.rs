@@ -24,7 +24,7 @@ use tracing::warn;
 use super::ledger::Ledger;
 use super::outputs::{RECORD_FILE, is_version};
 use super::places::{Places, overlap};
-use super::{Run, Shared};
+use super::{Listing, Run, Shared};
 use crate::runtime::process::directory::DataDirectory;
 
 /// In the directory of the job's logs, with which the copies are moved and deleted.
@@ -141,6 +141,9 @@ fn bytes_of_others(data: &DataDirectory, own: &Uid) -> io::Result<u64> {
 struct Plan {
     job: Uid,
     generation: Generation,
+    /// Whether it belongs to the generation's second listing.
+    #[serde(default)]
+    is_second: bool,
     folder: PathBuf,
     /// The folder, and the targets of its links.
     places: Vec<PathBuf>,
@@ -164,10 +167,16 @@ pub(super) struct Failed {
 }
 
 /// Stores the plan to copy the outputs that [`choose`] has marked. Blocks.
-pub(super) fn prepare(shared: &Arc<Shared>, run: &Run, outputs: &[Output]) -> Copies {
+pub(super) fn prepare(
+    shared: &Arc<Shared>,
+    run: &Run,
+    outputs: &[Output],
+    listing: Listing,
+) -> Copies {
     let plan = Plan {
         job: run.job.clone(),
         generation: run.generation,
+        is_second: listing == Listing::Second,
         folder: run.places.folder.clone(),
         places: run.places.all(),
         rights: run.rights.clone(),
@@ -197,7 +206,7 @@ pub(super) fn resume(shared: &Arc<Shared>) -> io::Result<()> {
             Err(_) => fs::remove_file(entry.path())?,
         }
     }
-    unfinished.sort_by_key(|plan| plan.generation);
+    unfinished.sort_by_key(|plan| (plan.generation, plan.is_second));
     for plan in unfinished {
         drop(Copies::new(shared, plan).start());
     }
@@ -214,7 +223,8 @@ fn plans(data: &DataDirectory) -> PathBuf {
 
 impl Plan {
     fn file(&self, data: &DataDirectory) -> PathBuf {
-        plans(data).join(format!("{}.{}", self.job, self.generation))
+        let suffix = if self.is_second { ".second" } else { "" };
+        plans(data).join(format!("{}.{}{suffix}", self.job, self.generation))
     }
 }
 
@@ -263,7 +273,11 @@ impl Copies {
         let kept = logs.join(KEPT_DIR);
         let lacking = || outputs.iter().filter(|it| !has_copy(&kept, it)).cloned().collect();
         let outputs = access_files(rights.as_ref(), lacking).unwrap_or_else(|_| outputs.clone());
-        if let Err(error) = Ledger::add_failed_copies(data, folder, job, &outputs) {
+        let is_later = |pending: &Pending| pending.job == *job && pending.ticket > self.ticket;
+        let is_tried_again = copying.queue.lock().iter().any(is_later);
+        if !is_tried_again
+            && let Err(error) = Ledger::add_failed_copies(data, folder, job, &outputs)
+        {
             warn!(%job, %error, "the next run will not warn of outputs that have no copy");
         }
         Some(Failed { outputs, error })

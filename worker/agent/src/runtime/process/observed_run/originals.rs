@@ -12,7 +12,7 @@ use muster_model::{JobOrigin, LaunchSpec};
 use super::ledger::Ledger;
 use super::outputs::is_version;
 use super::searching::search;
-use super::{Found, Run, Shared, copies};
+use super::{Found, Listing, Run, Shared, copies};
 use crate::runtime::process::merge::REPLACED_DIR;
 use crate::runtime::process::set_aside::some_names;
 
@@ -65,7 +65,11 @@ pub(super) fn stage(
 
 /// Gives back the files that the job has changed or deleted, and returns a notice if there are any.
 /// Blocks, and runs with the job's rights.
-pub(super) fn give_back(shared: &Shared, run: &Run) -> io::Result<Option<String>> {
+pub(super) fn give_back(
+    shared: &Shared,
+    run: &Run,
+    listing: Listing,
+) -> io::Result<Option<String>> {
     let staging = shared.data.logs_of(&run.job).join(STAGING_DIR);
     let inside = Path::new(REPLACED_DIR).join(format!("{}-{}", run.name, run.short_uid()));
     let target = run.places.folder.join(&inside);
@@ -79,7 +83,7 @@ pub(super) fn give_back(shared: &Shared, run: &Run) -> io::Result<Option<String>
         }
     }
     // Nobody sees the notice of a lost replica, so its successor repeats it.
-    if run.found != Some(Found::Lost) {
+    if run.found != Some(Found::Lost) && listing != Listing::First {
         muster_disk::remove_tree(&staging)?;
     }
     if replaced.is_empty() {

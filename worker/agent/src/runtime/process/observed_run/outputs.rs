@@ -19,7 +19,7 @@ use super::copies;
 use super::ledger::Ledger;
 use super::places::{Places, are_nested, resolve};
 use super::searching::Candidates;
-use super::{Found, Run, Shared};
+use super::{Found, Listing, Run, Shared};
 use crate::runtime::process::set_aside::some_names;
 
 /// In the directory of the job's logs.
@@ -67,40 +67,31 @@ pub(super) struct Listed {
 }
 
 /// Lists and records the outputs of all generations of a run, and decides which are copied.
-/// `journal` is `None` if this generation has not started. Blocks.
+/// `trace` is `None` if this generation has not started. Blocks.
 pub(super) fn list(
     shared: &Shared,
     run: &Run,
-    journal: Option<&Journal>,
+    trace: Option<&Rival>,
     sources: Option<&Sources>,
-    ended_ns: i64,
+    listing: Listing,
 ) -> io::Result<Listed> {
     let logs = shared.data.logs_of(&run.job);
     let earlier = run.access(|| Record::read(&logs))??.unwrap_or_default();
     // An earlier agent may have listed this generation.
-    let is_listed = earlier.generation == run.generation && earlier.ended_ns >= run.started_ns;
-    let (Some(journal), false) = (journal, is_listed) else {
+    let is_listed = listing != Listing::Second
+        && earlier.generation == run.generation
+        && earlier.ended_ns >= run.started_ns;
+    let (Some(&Rival { ref journal, ended_ns: Some(ended_ns), .. }), false) = (trace, is_listed)
+    else {
         return Ok(Listed { outputs: earlier.outputs, notices: Vec::new() });
     };
-    update(shared, run, journal, sources, ended_ns)
-}
 
-/// Adds what this generation has written to the recorded outputs. Blocks.
-pub(super) fn update(
-    shared: &Shared,
-    run: &Run,
-    journal: &Journal,
-    sources: Option<&Sources>,
-    ended_ns: i64,
-) -> io::Result<Listed> {
-    let logs = shared.data.logs_of(&run.job);
-    let earlier = run.access(|| Record::read(&logs))??.unwrap_or_default();
     let is_first = run.generation <= Generation(1);
     let started_ns = if is_first { Some(run.started_ns) } else { earlier.started_ns };
     let mut listed = Listed::default();
     if run.is_observed {
         let places = run.access(|| run.places.updated())?;
-        listed = find(shared, run, &places, journal, sources, earlier.outputs)?;
+        listed = find(shared, run, &places, journal, sources, listing, earlier.outputs)?;
         let not_kept = copies::choose(&shared.data, run, &places, &mut listed.outputs)?;
         listed
             .notices
@@ -131,6 +122,7 @@ fn find(
     places: &Places,
     journal: &Journal,
     sources: Option<&Sources>,
+    listing: Listing,
     mut earlier: Vec<Output>,
 ) -> io::Result<Listed> {
     let folder = &run.places.folder;
@@ -156,7 +148,14 @@ fn find(
         let attribution = Attribution { run, places, journal, sources, ledger, rivals };
         run.access(|| {
             for path in &candidates.files {
-                if let Some(output) = attribution.output_at(path, &outputs) {
+                let Some(output) = attribution.output_at(path, &outputs) else { continue };
+                // The first listing's copy stays unless this run has written the file again.
+                let stays = |first: &Output| {
+                    let is_same =
+                        (first.size, first.modified_ns) == (output.size, output.modified_ns);
+                    first.is_kept && (is_same || output.writer == Writer::Contested)
+                };
+                if listing != Listing::Second || !outputs.get(&output.path).is_some_and(stays) {
                     outputs.insert(output.path.clone(), output);
                 }
             }

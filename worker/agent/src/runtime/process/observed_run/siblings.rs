@@ -8,6 +8,17 @@ use parking_lot::Mutex;
 use super::{Finished, Watch};
 use crate::runtime::process::shared::{Key, Shared};
 
+/// Which listing of a generation's outputs is made.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Listing {
+    /// The first replica has ended, and no other one is running on this node.
+    Only,
+    /// The first replica has ended while others are running on this node.
+    First,
+    /// The last of those others has ended.
+    Second,
+}
+
 /// The running replicas of each generation on this node.
 #[derive(Default)]
 pub(super) struct Siblings(Mutex<BTreeMap<(JobId, Fence), Generation>>);
@@ -15,7 +26,7 @@ pub(super) struct Siblings(Mutex<BTreeMap<(JobId, Fence), Generation>>);
 #[derive(Default)]
 struct Generation {
     running: usize,
-    /// The observation of the first replica, if that has succeeded while others were running.
+    /// The observation of the first replica, if that has ended while others were running.
     first: Option<Finished>,
 }
 
@@ -36,12 +47,11 @@ pub(in crate::runtime::process) async fn end_replica(
     let siblings = &shared.observed_runs.siblings.0;
     let generation = (key.0.job, key.1);
     let has_siblings = siblings.lock().get(&generation).is_some_and(|it| it.running > 1);
+    let listing = if has_siblings && has_run { Listing::First } else { Listing::Only };
     let mut first = None;
     if let Some(watch) = watch {
-        let finished = watch.finish(has_run, has_succeeded).await;
-        if has_siblings && has_succeeded {
-            first = finished;
-        }
+        let finished = watch.finish(listing, has_run, has_succeeded).await;
+        first = finished.filter(|_| listing == Listing::First);
     }
 
     let outlived = {
