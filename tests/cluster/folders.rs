@@ -116,6 +116,10 @@ fn files_next_to_the_folder_are_saved_and_a_job_that_resumed_in_place_is_replace
     instance.wait_for_logs("train", "started", 1);
     instance.muster(&["suspend", "train"]).ok();
     instance.wait_for_phase("train", "Suspended");
+    // A suspended job has no record of its replicas.
+    let copy = instance.data().join("copy-of-first");
+    instance.muster(&["cp", "train/master-0:first", copy.to_str().unwrap()]).ok();
+    assert!(copy.is_file());
     instance.muster(&["resume", "train"]).ok();
     instance.wait_for_phase("train", "Succeeded");
     let third = instance.muster(&["run", "-d", &job]).ok();

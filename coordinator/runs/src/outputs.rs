@@ -22,7 +22,7 @@ pub async fn current(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Vec
         return reported;
     }
     let Some((job, id)) = reachable_node(state, job) else { return reported };
-    let Ok(nodes) = agents.node_with_list(state, job, id) else { return reported };
+    let nodes = agents.node_with_list(state, job, id);
     match tokio::time::timeout(ANSWER_TIMEOUT, nodes.written()).await {
         Ok(Ok(entries)) => entries,
         Ok(Err(_)) | Err(_) => {

@@ -145,7 +145,7 @@ async fn outputs(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Outputs
     } else {
         agents.nodes_with_outputs(state, job, None, OtherRuns::Refused)
     };
-    let Ok(nodes) = nodes else { return Outputs::Unknown };
+    let Some(nodes) = nodes else { return Outputs::Unknown };
     let Ok(listing) = tokio::time::timeout(ANSWER_TIMEOUT, nodes.list()).await else {
         return Outputs::Unknown;
     };

@@ -39,7 +39,6 @@ pub use self::curves::{CurveDetail, CurvePiece, CurveQuery, CurveSource};
 pub use self::downloads::LogReader;
 pub use self::exec::{ExecInputs, ExecOutputs, first_input};
 pub use self::forwarded_ports::{port_from_member, port_to_member};
-pub use self::outputs::NoListing;
 pub use self::step_folders::{FolderSurvey, Missing, Whereabouts};
 use crate::convert;
 use crate::hub::{Hub, Inbox, SessionChanges};

@@ -18,7 +18,7 @@ mod witness;
 
 pub use calls::{
     AgentCalls, Call, CallError, CallInputs, CallOutput, CallOutputs, CurveDetail, CurvePiece,
-    CurveQuery, CurveSource, ExecInputs, ExecOutputs, FolderSurvey, LogReader, Missing, NoListing,
+    CurveQuery, CurveSource, ExecInputs, ExecOutputs, FolderSurvey, LogReader, Missing,
     Whereabouts, first_input, port_from_member, port_to_member,
 };
 pub use dial::{Connection as PeerConnection, PeerClient, PeerDialer};

@@ -122,8 +122,7 @@ async fn list_volume(
     if state.is_claim_lost(namespace, &volume.name) {
         return Err(unreadable("they are lost; see `muster disk`"));
     }
-    let nodes = web.context.calls.nodes_with_claim(state, namespace, &volume.name);
-    let mut nodes = nodes.map_err(unreadable)?;
+    let mut nodes = web.context.calls.nodes_with_claim(state, namespace, &volume.name);
     if nodes.nodes.is_empty() {
         return Err(unreadable(format!("no node has the volume {:?}", volume.name)));
     }

@@ -50,7 +50,7 @@ fn find_nodes(context: &RestContext, state: &State, job: JobId) -> Result<JobNod
         });
     }
     let nodes = context.calls.nodes_with_outputs(state, job, None, OtherRuns::Refused);
-    nodes.map_err(|error| not_found(format!("The outputs cannot be listed: {error}.")))
+    nodes.ok_or_else(|| not_found("The job has been deleted."))
 }
 
 pub(super) async fn list(context: &RestContext, caller: &Caller, query: &Query) -> Result {

@@ -7,7 +7,6 @@ use muster_model::observation::OtherRuns;
 use muster_model::{AccessRole, ErrorCode, GangPhase, Namespace, Rank, ReplicaId, SourceKind, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::outputs_question::Operation;
-use muster_sessions::NoListing;
 use muster_state::State;
 use tonic::{Code, Request, Status};
 
@@ -115,7 +114,8 @@ async fn look_up(
     let (id, _) = context.find(&kind, &job_namespace, &name).await?;
     let calls = context.calls.clone();
     let finding = context.read(move |state| {
-        let job = state.job(id).ok_or_else(|| not_found(NoListing::NoJob.to_string()))?;
+        let deleted = || not_found("the job has been deleted".to_owned());
+        let job = state.job(id).ok_or_else(deleted)?;
         require_own_account(&caller, job)?;
 
         let mut rank = None;
@@ -125,11 +125,8 @@ async fn look_up(
             rank = Some(wanted.ok_or_else(unknown)?);
         }
 
-        // The client then reads archives, as it does from an older coordinator.
-        let unsupported = |error: NoListing| Status::unimplemented(error.to_string());
-        let nodes = calls
-            .nodes_with_outputs(state, id, rank, OtherRuns::for_name(&name))
-            .map_err(unsupported)?;
+        let other_runs = OtherRuns::for_name(&name);
+        let nodes = calls.nodes_with_outputs(state, id, rank, other_runs).ok_or_else(deleted)?;
 
         let replica = rank.and_then(|rank| state.replica(ReplicaId { job: id, rank }));
         let node = replica.and_then(|replica| state.node(replica.node));
@@ -157,7 +154,6 @@ async fn look_up_claim(
     let calls = context.calls.clone();
     let finding = context.read(move |state| {
         let nodes = calls.nodes_with_claim(state, scope.as_str(), &name);
-        let nodes = nodes.map_err(|error| Status::unimplemented(error.to_string()))?;
         if state.is_claim_lost(scope.as_str(), &name) {
             return Err(not_found(format!(
                 "the files of claim {name} are lost; see `muster disk`"

@@ -246,10 +246,10 @@ impl<'a> Importer<'a> {
             }
         };
         let mut listing = match nodes {
-            Ok(nodes) if selected == ModelFiles::Outputs => {
+            Some(nodes) if selected == ModelFiles::Outputs => {
                 nodes.with_files_in_place().list().await
             }
-            Ok(nodes) if is_listed => {
+            Some(nodes) if is_listed => {
                 nodes.list_path(Path::new(&path)).await.map_err(io::Error::other)?
             }
             _ if selected == ModelFiles::Outputs => return Err(ImportError::NoOutputs),

@@ -41,8 +41,7 @@ impl Writers {
             return Ok(Self::default());
         };
         let nodes = context.calls.nodes_with_outputs(state, *job, None, *other_runs);
-        // An agent that cannot list files knows no writers either.
-        let Ok(nodes) = nodes else { return Ok(Self::default()) };
+        let Some(nodes) = nodes else { return Ok(Self::default()) };
         Ok(Self::of(&nodes.list_path(Path::new(path)).await.map_err(io::Error::other)?))
     }
 

@@ -18,32 +18,24 @@ use super::AgentCalls;
 /// Limits a listing in the coordinator's own memory, over all nodes, to about 300 MB.
 const MAX_LISTED_ENTRIES: usize = 500_000;
 
-/// Why the nodes of a job cannot be asked for listings. They may still send archives.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoListing {
-    #[error("the job has been deleted")]
-    NoJob,
-    #[error("the node of that replica is no longer recorded")]
-    NoReplica,
-}
-
 impl AgentCalls {
-    /// Returns the nodes that may hold the outputs of a job, or only the node of one rank.
-    ///
-    /// # Errors
-    /// If the job does not exist, or its nodes cannot list files.
+    /// Returns the nodes that may hold the outputs of a job, or only the node of one rank. That
+    /// is no node if the rank has no record, as in a suspended job. Returns `None` if the job does
+    /// not exist.
     pub fn nodes_with_outputs(
         self: &Arc<Self>,
         state: &State,
         id: JobId,
         rank: Option<Rank>,
         other_runs: OtherRuns,
-    ) -> Result<JobNodes, NoListing> {
-        let job = state.job(id).ok_or(NoListing::NoJob)?;
-        let mut holders = state.holders_of_outputs(id).ok_or(NoListing::NoJob)?;
+    ) -> Option<JobNodes> {
+        let job = state.job(id)?;
+        let mut holders = state.holders_of_outputs(id)?;
 
         if let Some(rank) = rank {
-            let replica = state.replica(ReplicaId { job: id, rank }).ok_or(NoListing::NoReplica)?;
+            let Some(replica) = state.replica(ReplicaId { job: id, rank }) else {
+                return Some(self.job_nodes(state, job, Vec::new(), false, other_runs));
+            };
             let node = state.node_with_files(job, replica.node);
             holders.nodes = vec![OutputHolder { node, rank, generation: replica.fence.generation }];
         } else if job.has_private_workspace() && !holders.is_complete {
@@ -66,46 +58,26 @@ impl AgentCalls {
             }
         }
 
-        self.job_nodes(
-            state,
-            job,
-            holders.nodes,
-            rank.is_none() && copies_precede_start(job),
-            other_runs,
-        )
+        let must_have_copy = rank.is_none() && copies_precede_start(job);
+        Some(self.job_nodes(state, job, holders.nodes, must_have_copy, other_runs))
     }
 
     /// Returns only `node`, which has the list of a run's outputs.
-    ///
-    /// # Errors
-    /// If it cannot list files.
-    pub fn node_with_list(
-        self: &Arc<Self>,
-        state: &State,
-        job: &Job,
-        node: NodeId,
-    ) -> Result<JobNodes, NoListing> {
+    pub fn node_with_list(self: &Arc<Self>, state: &State, job: &Job, node: NodeId) -> JobNodes {
         self.job_nodes(state, job, vec![OutputHolder::unknown(node)], false, OtherRuns::Refused)
     }
 
     /// Returns all nodes of the cluster, for a job that may have left files on any of them. Their
-    /// listing has a gap for each that does not answer.
-    ///
-    /// # Errors
-    /// If the job does not exist, or a node cannot list files.
-    pub fn all_nodes_for_outputs(
-        self: &Arc<Self>,
-        state: &State,
-        id: JobId,
-    ) -> Result<JobNodes, NoListing> {
-        let job = state.job(id).ok_or(NoListing::NoJob)?;
-        let known = state.holders_of_outputs(id).ok_or(NoListing::NoJob)?.nodes;
+    /// listing has a gap for each that does not answer. Returns `None` if the job does not exist.
+    pub fn all_nodes_for_outputs(self: &Arc<Self>, state: &State, id: JobId) -> Option<JobNodes> {
+        let job = state.job(id)?;
+        let known = state.holders_of_outputs(id)?.nodes;
         let holders = state.tables().nodes.iter().map(|(node, _)| {
             let holder = known.iter().copied().find(|holder| holder.node == *node);
             let holder = holder.unwrap_or(OutputHolder::unknown(*node));
             OutputHolder { generation: holder.generation.max(Generation(1)), ..holder }
         });
-        self.job_nodes(state, job, holders.collect(), false, OtherRuns::Refused)
+        Some(self.job_nodes(state, job, holders.collect(), false, OtherRuns::Refused))
     }
 
     fn job_nodes(
@@ -115,7 +87,7 @@ impl AgentCalls {
         holders: Vec<OutputHolder>,
         must_have_copy: bool,
         other_runs: OtherRuns,
-    ) -> Result<JobNodes, NoListing> {
+    ) -> JobNodes {
         let mut found = JobNodes {
             nodes: Vec::new(),
             has_copies: job.has_private_workspace(),
@@ -138,19 +110,16 @@ impl AgentCalls {
             agent.call.accepts_other_runs = other_runs == OtherRuns::Accepted;
             found.nodes.push(Node { record, holder: Arc::new(agent) });
         }
-        Ok(found)
+        found
     }
 
     /// Returns the nodes with the copies of a claim, whose files are read like outputs.
-    ///
-    /// # Errors
-    /// If one of them cannot list files.
     pub fn nodes_with_claim(
         self: &Arc<Self>,
         state: &State,
         namespace: &str,
         name: &str,
-    ) -> Result<JobNodes, NoListing> {
+    ) -> JobNodes {
         let mut found = JobNodes {
             nodes: Vec::new(),
             has_copies: true,
@@ -181,7 +150,7 @@ impl AgentCalls {
             let agent = Agent { calls: Arc::clone(self), node: id, call, trial_folder: None };
             found.nodes.push(Node { record, holder: Arc::new(agent) });
         }
-        Ok(found)
+        found
     }
 }
 
