@@ -3452,25 +3452,6 @@ pub mod muster_client {
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "Get"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the list in one message, whose size is limited. ListAll has no such limit.
-        pub async fn list(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/muster.v1.Muster/List");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "List"));
-            self.inner.unary(req, path, codec).await
-        }
         /// Returns a consistent snapshot of the list in as many messages as needed.
         pub async fn list_all(
             &mut self,
@@ -4326,11 +4307,6 @@ pub mod muster_server {
             &self,
             request: tonic::Request<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::Object>, tonic::Status>;
-        /// Returns the list in one message, whose size is limited. ListAll has no such limit.
-        async fn list(
-            &self,
-            request: tonic::Request<super::ListRequest>,
-        ) -> std::result::Result<tonic::Response<super::ListReply>, tonic::Status>;
         /// Server streaming response type for the ListAll method.
         type ListAllStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ListReply, tonic::Status>,
@@ -4760,49 +4736,6 @@ pub mod muster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/muster.v1.Muster/List" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSvc<T: Muster>(pub Arc<T>);
-                    impl<T: Muster> tonic::server::UnaryService<super::ListRequest>
-                    for ListSvc<T> {
-                        type Response = super::ListReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Muster>::list(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

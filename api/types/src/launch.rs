@@ -53,12 +53,8 @@ impl std::fmt::Debug for WatchAddress {
 pub struct StoreAccess {
     /// The secret that the replicas of the job share.
     pub key: Option<[u8; 32]>,
-    /// Whether the store checks its clients. It is set for the replica that holds the store, like
-    /// `survivors`.
+    /// Set for the replica that holds the store. Only the shims of the previous release read it.
     pub is_enforced: bool,
-    /// The node addresses of the ranks that survive from an earlier generation. Their shims may be
-    /// older than their agents.
-    pub survivors: BTreeMap<u32, String>,
 }
 
 /// Omits the key.

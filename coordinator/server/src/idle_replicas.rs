@@ -15,7 +15,7 @@ use muster_sessions::AgentCalls;
 use muster_state::{Body, IDLE_LIMIT};
 use tracing::warn;
 
-const INTERVAL: Duration = Duration::from_secs(20);
+const CHECK_INTERVAL: Duration = Duration::from_secs(20);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The background threads of a waiting program stay below this share of one core.
 const BUSY_CPU_PERCENT: u64 = 2;
@@ -45,7 +45,7 @@ pub(crate) async fn run(
 async fn watch(driver: &Driver, agents: &Arc<AgentCalls>) -> ! {
     let mut activity = Activity::default();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let state = Arc::clone(&driver.states().borrow());
         let gangs = state.finishing_gangs();
         let nodes = gangs.iter().flat_map(|(.., replicas)| replicas).map(|(_, node)| *node);

@@ -324,20 +324,6 @@ impl State {
         })
     }
 
-    /// Returns how the store of a gang checks its clients. The key is added by the leader's
-    /// sessions, because it is not part of the state.
-    fn store_access(&self, job: JobId) -> StoreAccess {
-        let mut access = StoreAccess { is_enforced: true, ..StoreAccess::default() };
-        let ranks = ReplicaId { job, rank: Rank(0) }..=ReplicaId { job, rank: Rank(u32::MAX) };
-        for (id, replica) in self.tables().replicas.range(ranks) {
-            let Some(node) = self.node(replica.node) else { continue };
-            if replica.adopted_fence.is_some() {
-                access.survivors.insert(id.rank.0, node.address.clone());
-            }
-        }
-        access
-    }
-
     fn launch_spec(&self, id: ReplicaId, replica: &Replica, job: &Job) -> LaunchSpec {
         let spec = &job.gang;
         let role = spec.role(replica.role);
@@ -419,11 +405,8 @@ impl State {
             gang_size: spec.size(),
             replicas_on_node,
             holds_store,
-            store_access: if holds_store {
-                self.store_access(id.job)
-            } else {
-                StoreAccess::default()
-            },
+            // The leader's sessions add the key, because it is not part of the state.
+            store_access: StoreAccess { key: None, is_enforced: holds_store },
             reserves_port: spec.reserves_ports(replica.role),
             witnesses: witness_nodes.map(peer_address).collect(),
             watcher: self.watcher(id.job, job, replica.node),

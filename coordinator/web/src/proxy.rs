@@ -18,9 +18,9 @@ use muster_client::NotebookProxy;
 use muster_trust::Credentials;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
+use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 use tower_service::Service;
 
 use super::browser::BrowserGuard;
@@ -151,11 +151,7 @@ impl WebProxy {
     fn for_browser(&self, mut response: HttpResponse) -> Result<HttpResponse> {
         // The guard on the gRPC port reports errors as gRPC statuses.
         if let Some(status) = Status::from_header_map(response.headers()) {
-            let message = match status.code() {
-                Code::Unimplemented => "this coordinator is too old to have a web page; upgrade it",
-                _ => status.message(),
-            };
-            return Err(ApiStatus::new(StatusReason::Forbidden, message));
+            return Err(ApiStatus::new(StatusReason::Forbidden, status.message()));
         }
         if let Some(members) = response.headers_mut().remove(MEMBERS_HEADER) {
             self.add_members(members.to_str().unwrap_or_default());

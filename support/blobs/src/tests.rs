@@ -1,4 +1,4 @@
-//! Requests over real connections, to peers of this version and of older ones.
+//! Requests over real connections.
 
 use std::sync::Arc;
 

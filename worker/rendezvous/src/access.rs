@@ -9,10 +9,9 @@ mod gate;
 mod messages;
 mod verifier;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,9 +31,6 @@ pub struct Access {
     pub key: Key,
     /// The number of other replicas, each of which runs a [`Verifier`].
     pub verifiers: usize,
-    /// The addresses of the ranks that may be too old to run a verifier. While such a rank has
-    /// none, clients from its address are admitted after `timeout`.
-    pub older_ranks: BTreeMap<u32, IpAddr>,
     /// The check for clients on the store's own machine.
     pub is_own: OwnerCheck,
     /// How long a client waits for a verifier that has not connected or does not answer.

@@ -1,12 +1,10 @@
 //! Decides who may use the rendezvous store of this replica's gang (ADR 59).
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
-use muster_model::{EnvSource, Generation, GenerationContext, StoreAccess, parse_switch};
+use muster_model::{EnvSource, GenerationContext, parse_switch};
 use muster_rendezvous::{Access, Error, Key, OwnerCheck, Verifier};
 use sha2::{Digest as _, Sha256};
 
@@ -36,30 +34,12 @@ pub(super) fn rules(
     }
 
     let key = generation_key(launch, context)?;
-    let access = &launch.spec.store_access;
     Some(Access {
         key,
         verifiers: launch.spec.gang_size.saturating_sub(1) as usize,
-        older_ranks: older_ranks(access, launch.spec.fence.generation, context),
         is_own: owner_check(launch, network),
         timeout: VERIFIER_TIMEOUT,
     })
-}
-
-/// Returns the addresses of the ranks that may run no verifier. `access` describes the generation
-/// in which this replica was launched. In a later one, any rank may have moved to an older agent.
-fn older_ranks(
-    access: &StoreAccess,
-    launched_in: Generation,
-    context: &GenerationContext,
-) -> BTreeMap<u32, IpAddr> {
-    let mut addresses = access.survivors.clone();
-    if context.generation != launched_in {
-        let peers = context.peers.iter().flatten().map(|peer| peer.address.clone());
-        addresses.extend((0..).zip(peers).skip(1));
-    }
-    let parsed = |(rank, address): (u32, String)| Some((rank, address.parse().ok()?));
-    addresses.into_iter().filter_map(parsed).collect()
 }
 
 /// Starts to confirm this replica's connections to the store of another replica, if there is one.
@@ -104,26 +84,4 @@ pub(super) fn generation_key(launch: &Launch, context: &GenerationContext) -> Op
 fn owner_check(launch: &Launch, network: &'static dyn Network) -> OwnerCheck {
     let marker = launch.marker.clone();
     Arc::new(move |client, store| network.is_own_connection(client, store, &marker))
-}
-
-#[cfg(test)]
-mod tests {
-    use muster_model::Peer;
-
-    use super::*;
-
-    #[test]
-    fn a_surviving_store_expects_that_any_other_rank_is_older() {
-        let peer = |address: &str| Peer { address: address.into(), port: None };
-        let context = GenerationContext {
-            generation: Generation(2),
-            peers: vec![vec![peer("10.0.0.1")], vec![peer("10.0.0.2")]],
-            ..GenerationContext::default()
-        };
-        let access = StoreAccess::default();
-
-        assert!(older_ranks(&access, Generation(2), &context).is_empty());
-        let expected = BTreeMap::from([(1, IpAddr::from([10, 0, 0, 2]))]);
-        assert_eq!(older_ranks(&access, Generation(1), &context), expected);
-    }
 }

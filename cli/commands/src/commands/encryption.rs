@@ -35,7 +35,7 @@ pub(crate) struct Encryption {
 enum EncryptionCommand {
     /// Show which Secrets are encrypted with which key. This is the default.
     Status,
-    /// Encrypt the Secrets of a cluster from before 0.4, and remove their plain copies from the
+    /// Encrypt the Secrets that are stored in plain text, and remove their plain copies from the
     /// files of all members.
     Enable(Wait),
     /// Encrypt all Secrets with a new key, and delete the old one on all members.

@@ -74,7 +74,6 @@ const READ_ONLY: &[&str] = &[
     "Muster/GetStacks",
     "Muster/GetTraining",
     "Muster/GetUsage",
-    "Muster/List",
     "Muster/ListAll",
     "Muster/ListData",
     "Muster/ListGangs",

@@ -108,16 +108,6 @@ impl wire::muster_server::Muster for Api {
         self.context.for_reader(caller).get(request).await.map(Response::new)
     }
 
-    async fn list(
-        &self,
-        request: Request<wire::ListRequest>,
-    ) -> Result<Response<wire::ListReply>, Status> {
-        let caller = caller(&request)?;
-        let request = request.into_inner();
-        authorize_list(&caller, "list", &request.kind, &request.namespace)?;
-        self.context.for_reader(caller).list(request).await?.into_reply().map(Response::new)
-    }
-
     async fn list_all(
         &self,
         request: Request<wire::ListRequest>,

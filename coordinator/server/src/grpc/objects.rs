@@ -480,13 +480,6 @@ pub(super) enum Listing {
 pub(super) type ListChunks = Box<dyn Iterator<Item = wire::ListReply> + Send>;
 
 impl Listing {
-    pub(super) fn into_reply(self) -> Result<wire::ListReply, Status> {
-        match self {
-            Self::Whole(reply) => Ok(reply),
-            Self::Pods(pods) => pods.into_reply(),
-        }
-    }
-
     pub(super) fn into_chunks(self) -> ListChunks {
         match self {
             Self::Whole(reply) => Box::new(split_list(reply).into_iter()),

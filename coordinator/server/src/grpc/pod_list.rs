@@ -6,7 +6,7 @@ use muster_apimachinery::LabelSelector;
 use muster_apiserver::{PodTemplates, pod_ranks, status_of};
 use muster_kinds::Resource;
 use muster_model::{JobId, ReplicaId};
-use muster_proto::{MAX_MESSAGE_BYTES, v1 as wire};
+use muster_proto::v1 as wire;
 use muster_state::State;
 use prost::Message as _;
 use tonic::Status;
@@ -49,22 +49,6 @@ impl PodList {
         let pods_of = move |id| pods_of(context.clone(), State::clone(&snapshot), id);
         let pods = Box::new(jobs.into_iter().flat_map(pods_of));
         Ok(Self { state, resource, request, labels, pods: Some(pods) })
-    }
-
-    /// Returns all pods in one message, or an error if they do not fit.
-    pub(super) fn into_reply(self) -> Result<wire::ListReply, Status> {
-        let mut reply = self.empty_reply();
-        let mut bytes = 0;
-        for chunk in self {
-            bytes += chunk.encoded_len();
-            if bytes > MAX_MESSAGE_BYTES {
-                return Err(Status::out_of_range(
-                    "these pods do not fit in one message; select fewer, or call ListAll",
-                ));
-            }
-            reply.items.extend(chunk.items);
-        }
-        Ok(reply)
     }
 
     fn empty_reply(&self) -> wire::ListReply {

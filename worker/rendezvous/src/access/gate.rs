@@ -144,13 +144,7 @@ impl Gate {
             return;
         }
 
-        let Some(client) = self.clients.get(&id).filter(|client| client.deadline <= due) else {
-            return;
-        };
-        let peer = client.stream.peer.ip();
-        if self.access.older_ranks.values().any(|address| *address == peer) {
-            self.admit(id);
-        } else {
+        if self.clients.get(&id).is_some_and(|client| client.deadline <= due) {
             self.refuse(id, Refusal::NoAnswer);
         }
     }
@@ -216,7 +210,6 @@ impl Gate {
             return self.verdicts.push(Verdict::Refused { peer, cause: Refusal::WrongKey });
         }
 
-        self.access.older_ranks.remove(&hello.rank);
         // A verifier that reconnects replaces a connection that may look open from this side.
         self.verifiers.retain(|_, verifier| verifier.rank != hello.rank);
         for (client_id, client) in &mut self.clients {

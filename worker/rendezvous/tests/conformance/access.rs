@@ -1,6 +1,6 @@
 //! A store that is restricted to its gang. The addresses 127.0.0.x stand for other machines.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Account {
 }
 
 fn access(account: &Account, verifiers: usize, timeout: Duration) -> Access {
-    Access { key: KEY, verifiers, older_ranks: BTreeMap::new(), is_own: account.check(), timeout }
+    Access { key: KEY, verifiers, is_own: account.check(), timeout }
 }
 
 fn start(access: Access) -> TestServer {
@@ -90,14 +90,4 @@ fn a_verifier_without_the_key_confirms_nobody() {
 
     assert!(!is_served(stranger.ping(&store, 1)));
     assert_eq!(store.event(), Event::Refused { peer: LOCALHOST, cause: Refusal::NoAnswer });
-}
-
-#[test]
-fn a_rank_without_a_verifier_is_known_by_its_address() {
-    let older_ranks = BTreeMap::from([(1, IpAddr::from([127, 0, 0, 2]))]);
-    let timeout = Duration::from_millis(50);
-    let store = start(Access { older_ranks, ..access(&Account::default(), 1, timeout) });
-
-    assert!(is_served(Account::default().ping(&store, 2)));
-    assert!(!is_served(Account::default().ping(&store, 3)));
 }

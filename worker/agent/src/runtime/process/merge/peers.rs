@@ -209,10 +209,6 @@ impl RemoteCopy {
                 Err(tree::Error::Transfer(status)) if status.code() == Code::NotFound => {
                     return Err(Error::NotServed);
                 }
-                // An older agent does not know the question.
-                Err(tree::Error::Transfer(status)) if status.code() == Code::InvalidArgument => {
-                    return Err(self.failure(tree::Error::Transfer(status)));
-                }
                 Err(_) if last_answer.elapsed() < UNREACHABLE_TIMEOUT => {}
                 Err(error) => {
                     let node = self.node.clone();
