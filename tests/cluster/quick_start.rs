@@ -62,7 +62,7 @@ fn a_killed_training_and_one_on_two_nodes_end_with_the_loss_of_an_undisturbed_on
 }
 
 #[test]
-#[ignore = "verify: needs root and torch"]
+#[ignore = "verify: needs root and torch, and runs alone, because one wait covers a whole training"]
 fn the_example_of_the_readme_explains_resumes_and_compares() {
     let Some(mut machines) = Machines::new(1) else { return };
     let build = ["env", "build", "pytorch/pytorch:latest", "--packages", "lightning"];

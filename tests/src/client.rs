@@ -54,9 +54,15 @@ impl<F: Fn(&[&str]) -> Outcome> Client<F> {
     /// Waits until a job is in a phase, and returns its summary. Fails if it ends in another one.
     #[track_caller]
     pub fn wait_for_phase(&self, name: &str, phase: &str) -> Value {
+        let is_final = |phase: &str| matches!(phase, "Succeeded" | "Failed");
         until(&format!("{name} is {phase}"), || {
+            // One client that watches costs less than many that poll. Any other phase could pass
+            // before the summary is read.
+            if is_final(phase) {
+                self.muster(&["wait", name, "--timeout", "10s"]);
+            }
             let job = self.job(name)?;
-            let has_ended = matches!(job["phase"].as_str(), Some("Succeeded" | "Failed"));
+            let has_ended = job["phase"].as_str().is_some_and(is_final);
             assert!(
                 !has_ended || job["phase"] == phase,
                 "{name} ended in another phase: {job:#}\n{}",
