@@ -242,8 +242,8 @@ fn admit_object(
     let root = JsonCursor::root(manifest);
     let metadata = metadata::read(&root.field("metadata"), definition, context, &mut findings);
     if resource.job().is_none() {
-        let spec = definition.spec().map(|spec| used("spec", Type::Object(spec)));
-        let fields = spec.into_iter().chain(definition.fields().iter().copied());
+        let spec = definition.properties().spec.map(|spec| used("spec", Type::Object(spec)));
+        let fields = spec.into_iter().chain(definition.properties().fields.iter().copied());
         schema::check_manifest(manifest, info.kind, &fields.collect::<Vec<Field>>(), &mut findings);
         definition.check_in(&root, context, admit_nested_job, &mut findings);
         definition.check_new_values(stored, manifest, &mut findings);
@@ -296,7 +296,7 @@ fn admit_job(
     schema::check_manifest(
         manifest,
         kind_info.kind,
-        &[used("spec", Type::Object(kind.spec()))],
+        &[used("spec", Type::Object(kind.kind_info().spec))],
         &mut findings,
     );
 
@@ -412,7 +412,7 @@ fn note_missing_folder(annotation: &str, findings: &mut Findings) {
 /// Warns about the launcher annotation on kinds that ignore it. Pod templates are read without
 /// knowing their kind, so this cannot be checked there.
 fn check_launcher(kind: &dyn Kind, gang: &GangSpec, findings: &mut Findings) {
-    if !kind.scopes().contains(&Scope::PyTorchJob)
+    if !kind.kind_info().scopes.contains(&Scope::PyTorchJob)
         && gang.roles.iter().any(|role| role.pod.annotations.contains_key(LAUNCHER))
     {
         let warning = format!("the annotation {LAUNCHER} has an effect only in a PyTorchJob");

@@ -75,7 +75,7 @@ pub(crate) fn read(
     };
 
     check_labels(&node.field("labels"), findings);
-    check_annotations(node, definition.annotation_scopes(), findings);
+    check_annotations(node, definition.properties().annotation_scopes, findings);
     check_owners(&node.field("ownerReferences"), findings);
     Metadata {
         stored: stored(node, &name, namespace.as_ref()),

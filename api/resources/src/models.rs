@@ -11,7 +11,7 @@ use muster_model::is_dns1035_label;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::{Any, Int64, Map};
 use crate::schema::{Object, used};
 use crate::status::ResourceStatus;
@@ -222,48 +222,45 @@ static SPEC: Object = Object {
 pub(crate) struct Model;
 
 impl Definition for Model {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "muster.dev",
-            kind: "Model",
-            plural: "models",
-            singular: "model",
-            verbs: Verb::READ,
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "muster.dev",
+                kind: "Model",
+                plural: "models",
+                singular: "model",
+                verbs: Verb::READ,
+                ..ResourceInfo::NAMESPACED
+            },
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::integer("Versions", |model, _| {
+                        model["spec"]["versions"].as_array().map_or(0, Vec::len).into()
+                    }),
+                    Column::text("Aliases", |model, _| aliases(model).into()),
+                    Column::AGE,
+                ]
+            },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::integer("Versions", |model, _| {
-                    model["spec"]["versions"].as_array().map_or(0, Vec::len).into()
-                }),
-                Column::text("Aliases", |model, _| aliases(model).into()),
-                Column::AGE,
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 }
 
 pub(crate) struct DataSet;
 
 impl Definition for DataSet {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo { kind: "DataSet", plural: "datasets", singular: "dataset", ..Model.info() }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        Model.columns()
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Model.spec()
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "DataSet",
+                plural: "datasets",
+                singular: "dataset",
+                ..Model.info()
+            },
+            ..Model.properties()
+        }
     }
 }
 

@@ -25,7 +25,7 @@ use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::PodRules;
-use crate::resource::{Definition, InvalidName, check_label_name};
+use crate::resource::{Definition, InvalidName, Properties, check_label_name};
 use crate::schema::Type::Object as Obj;
 use crate::schema::core::NOTEBOOK_POD;
 use crate::schema::{Object, used};
@@ -54,37 +54,31 @@ pub(crate) struct Notebook {
 }
 
 impl Definition for Notebook {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "kubeflow.org",
-            version: self.version,
-            kind: "Notebook",
-            plural: "notebooks",
-            singular: "notebook",
-            subresources: &[Subresource::STATUS],
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "kubeflow.org",
+                version: self.version,
+                kind: "Notebook",
+                plural: "notebooks",
+                singular: "notebook",
+                subresources: &[Subresource::STATUS],
+                ..ResourceInfo::NAMESPACED
+            },
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Status", "/status/phase"),
+                    Column::at("Image", "/spec/template/spec/containers/0/image"),
+                    Column::at("Node", "/status/node"),
+                    Column::AGE,
+                ]
+            },
+            spec: Some(&SPEC),
+            // The pod gets the annotations of the notebook.
+            annotation_scopes: &[Scope::Notebook, Scope::PodTemplate],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Status", "/status/phase"),
-                Column::at("Image", "/spec/template/spec/containers/0/image"),
-                Column::at("Node", "/status/node"),
-                Column::AGE,
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
-    }
-
-    /// The pod gets the annotations of the notebook.
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::Notebook, Scope::PodTemplate]
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {

@@ -160,7 +160,7 @@ impl Resource {
 
     /// Returns where the objects come from.
     pub fn source(self) -> Source {
-        self.definition().source()
+        self.definition().properties().source
     }
 
     /// Whether the resource's objects are jobs. A pod is a job if it was submitted on its own.
@@ -170,7 +170,7 @@ impl Resource {
 
     /// Whether the resource's objects are jobs or create jobs.
     pub fn starts_jobs(self) -> bool {
-        self.definition().starts_jobs()
+        self.definition().properties().starts_jobs
     }
 
     /// Returns the resource's action with this name, if there is one.
@@ -181,17 +181,17 @@ impl Resource {
     /// Returns the JSON pointer of the field that suspends an object, or `None` if the resource
     /// cannot be suspended.
     pub fn suspend_path(self) -> Option<&'static str> {
-        self.job()?.suspend_path()
+        self.job()?.kind_info().suspend_path
     }
 
     /// Returns who may read and change the objects.
     pub fn access(self) -> Access {
-        self.definition().access()
+        self.definition().properties().access
     }
 
     /// Returns the columns of the resource's table.
     pub fn columns(self) -> &'static [Column] {
-        self.definition().columns()
+        self.definition().properties().columns
     }
 
     /// Whether clients can create such objects.
@@ -212,14 +212,14 @@ impl Resource {
 
     /// Whether the built-in objects cannot be overridden.
     pub fn keeps_shipped(self) -> bool {
-        self.definition().keeps_shipped()
+        self.definition().properties().keeps_shipped
     }
 
     /// Returns the OpenAPI v3 schemas of the resource by name, its own first. References have the
     /// form `#/components/schemas/PREFIX.NAME`.
     pub fn schemas(self, prefix: &str) -> Map<String, Value> {
-        let spec = self.definition().spec();
-        let fields = self.definition().fields();
+        let spec = self.definition().properties().spec;
+        let fields = self.definition().properties().fields;
         if spec.is_none() && fields.is_empty() {
             // Clients do not write these objects, so they have no validation schema.
             return message_schemas(self.info().kind, prefix);
@@ -229,6 +229,9 @@ impl Resource {
 
     /// Returns the schema for a CustomResourceDefinition of the resource, without its status.
     pub fn structural_schema(self) -> Value {
-        schema::structural(self.definition().spec(), self.definition().fields())
+        schema::structural(
+            self.definition().properties().spec,
+            self.definition().properties().fields,
+        )
     }
 }

@@ -20,39 +20,56 @@ use crate::parse::findings::Findings;
 use crate::schema::{Field, Object};
 use crate::source::Source;
 
+/// The names and static properties of an API resource.
+pub(crate) struct Properties {
+    /// The resource's names and verbs.
+    pub(crate) info: ResourceInfo,
+    /// Where the objects come from.
+    pub(crate) source: Source,
+    /// Who may read and change the objects.
+    pub(crate) access: Access,
+    /// The columns that `kubectl get` and `muster get` show.
+    pub(crate) columns: &'static [Column],
+    /// The fields of `spec`, if it has one. They are checked, and shown by `kubectl explain`.
+    pub(crate) spec: Option<&'static Object>,
+    /// The top-level fields other than `metadata`, `spec` and `status`.
+    pub(crate) fields: &'static [Field],
+    /// Whether the objects are or create jobs. Such jobs start in the directory that the object was
+    /// submitted from.
+    pub(crate) starts_jobs: bool,
+    /// Which of Muster's annotations have an effect on its objects.
+    pub(crate) annotation_scopes: &'static [Scope],
+    /// Whether the built-in objects cannot be overridden.
+    pub(crate) keeps_shipped: bool,
+}
+
+impl Properties {
+    /// What most resources have in common. Each resource sets its names.
+    pub(crate) const DEFAULT: Self = Self {
+        info: ResourceInfo::NAMESPACED,
+        source: Source::Stored,
+        access: Access::Ordinary,
+        columns: &[Column::NAME, Column::AGE],
+        spec: None,
+        fields: &[],
+        starts_jobs: false,
+        annotation_scopes: &[],
+        keeps_shipped: false,
+    };
+}
+
 /// The definition of an API resource.
 pub(crate) trait Definition: Sync {
-    /// The resource's names and verbs.
-    fn info(&self) -> ResourceInfo;
+    fn properties(&self) -> Properties;
 
-    /// Where the objects come from.
-    fn source(&self) -> Source {
-        Source::Stored
+    /// The resource's names and verbs.
+    fn info(&self) -> ResourceInfo {
+        self.properties().info
     }
 
     /// The job kind, if the objects are jobs.
     fn job(&self) -> Option<&dyn Kind> {
         None
-    }
-
-    /// Who may read and change the objects.
-    fn access(&self) -> Access {
-        Access::Ordinary
-    }
-
-    /// The columns that `kubectl get` and `muster get` show.
-    fn columns(&self) -> &'static [Column] {
-        const { &[Column::NAME, Column::AGE] }
-    }
-
-    /// The fields of `spec`, if it has one. They are checked, and shown by `kubectl explain`.
-    fn spec(&self) -> Option<&'static Object> {
-        None
-    }
-
-    /// The top-level fields other than `metadata`, `spec` and `status`.
-    fn fields(&self) -> &'static [Field] {
-        const { &[] }
     }
 
     /// Validates the name of an object.
@@ -87,17 +104,6 @@ pub(crate) trait Definition: Sync {
         true
     }
 
-    /// Whether the objects are or create jobs. Such jobs start in the directory that the object was
-    /// submitted from.
-    fn starts_jobs(&self) -> bool {
-        self.job().is_some()
-    }
-
-    /// Which of Muster's annotations have an effect on its objects.
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        if self.starts_jobs() { &[Scope::Job] } else { &[] }
-    }
-
     /// What users can do to an object besides editing and deleting it.
     fn actions(&self) -> Vec<Action> {
         Vec::new()
@@ -128,11 +134,6 @@ pub(crate) trait Definition: Sync {
     /// The built-in objects. A stored object with the same name overrides one.
     fn shipped(&self, _resources: &[&dyn Definition]) -> Vec<Value> {
         Vec::new()
-    }
-
-    /// Whether the built-in objects cannot be overridden.
-    fn keeps_shipped(&self) -> bool {
-        false
     }
 }
 
@@ -195,11 +196,11 @@ pub enum QuotaResource {
 }
 
 impl<K: Kind> Definition for K {
-    fn info(&self) -> ResourceInfo {
+    fn properties(&self) -> Properties {
         let kind_info = self.kind_info();
         let (group, version) =
             kind_info.api_version.split_once('/').unwrap_or(("", kind_info.api_version));
-        ResourceInfo {
+        let info = ResourceInfo {
             group,
             version,
             kind: kind_info.kind,
@@ -207,34 +208,27 @@ impl<K: Kind> Definition for K {
             singular: kind_info.singular,
             short_names: kind_info.short_names,
             categories: &["all"],
-            subresources: self.subresources(),
+            subresources: kind_info.subresources,
             ..ResourceInfo::NAMESPACED
+        };
+        Properties {
+            info,
+            source: kind_info.source,
+            columns: kind_info.columns,
+            spec: Some(kind_info.spec),
+            starts_jobs: true,
+            annotation_scopes: kind_info.scopes,
+            ..Properties::DEFAULT
         }
-    }
-
-    fn source(&self) -> Source {
-        Kind::source(self)
     }
 
     fn job(&self) -> Option<&dyn Kind> {
         Some(self)
     }
 
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        self.scopes()
-    }
-
     fn actions(&self) -> Vec<Action> {
-        let Some(path) = self.suspend_path() else { return Vec::new() };
+        let Some(path) = self.kind_info().suspend_path else { return Vec::new() };
         vec![Action::new("suspend").setting(path, true), Action::new("resume").setting(path, false)]
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        Kind::columns(self)
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(Kind::spec(self))
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::notebooks::NotebookPhase;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Definition, InvalidName, check_label_name};
+use crate::resource::{Definition, InvalidName, Properties, check_label_name};
 use crate::schema::Type::Text;
 use crate::schema::{Object, used};
 use crate::status::{Condition, ResourceStatus};
@@ -38,36 +38,30 @@ static SPEC: Object = Object { name: "TensorboardSpec", fields: &[used("logspath
 pub(crate) struct Tensorboard;
 
 impl Definition for Tensorboard {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "tensorboard.kubeflow.org",
-            version: "v1alpha1",
-            kind: "Tensorboard",
-            plural: "tensorboards",
-            singular: "tensorboard",
-            subresources: &[Subresource::STATUS],
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "tensorboard.kubeflow.org",
+                version: "v1alpha1",
+                kind: "Tensorboard",
+                plural: "tensorboards",
+                singular: "tensorboard",
+                subresources: &[Subresource::STATUS],
+                ..ResourceInfo::NAMESPACED
+            },
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Status", "/status/phase"),
+                    Column::at("Logs", "/spec/logspath"),
+                    Column::AGE,
+                ]
+            },
+            spec: Some(&SPEC),
+            // The pod gets the annotations of the Tensorboard.
+            annotation_scopes: &[Scope::PodTemplate],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Status", "/status/phase"),
-                Column::at("Logs", "/spec/logspath"),
-                Column::AGE,
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
-    }
-
-    /// The pod gets the annotations of the Tensorboard.
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::PodTemplate]
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {

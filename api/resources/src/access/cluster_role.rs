@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use muster_apimachinery::{Column, ResourceInfo};
+use muster_apimachinery::ResourceInfo;
 use serde_json::{Value, json};
 
 use crate::access::role;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition, InvalidName};
+use crate::resource::{Access, Definition, InvalidName, Properties};
 use crate::schema::Type::{Any, List, Object as Obj};
 use crate::schema::{Field, Object, used};
 
@@ -20,26 +20,21 @@ static FIELDS: &[Field] = &[role::RULES, used("aggregationRule", Obj(&AGGREGATIO
 pub(crate) struct ClusterRole;
 
 impl Definition for ClusterRole {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: role::GROUP,
-            kind: "ClusterRole",
-            plural: "clusterroles",
-            singular: "clusterrole",
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: role::GROUP,
+                kind: "ClusterRole",
+                plural: "clusterroles",
+                singular: "clusterrole",
+                ..ResourceInfo::CLUSTER
+            },
+            access: Access::AdminOnly,
+            columns: role::COLUMNS,
+            fields: FIELDS,
+            keeps_shipped: true,
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::AdminOnly
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        role::COLUMNS
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        FIELDS
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {
@@ -50,13 +45,10 @@ impl Definition for ClusterRole {
         role::check_rules(cluster_role, findings);
     }
 
-    fn keeps_shipped(&self) -> bool {
-        true
-    }
-
     fn shipped(&self, resources: &[&dyn Definition]) -> Vec<Value> {
-        let readable =
-            resources.iter().filter(|resource| resource.access() != Access::Confidential);
+        let readable = resources
+            .iter()
+            .filter(|resource| resource.properties().access != Access::Confidential);
         let readable: BTreeSet<&str> = readable.map(|resource| resource.info().plural).collect();
         let role = |name: &str, resources: Value, verbs: &[&str]| {
             json!({

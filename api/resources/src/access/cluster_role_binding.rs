@@ -1,6 +1,6 @@
 //! ClusterRoleBinding (`rbac.authorization.k8s.io/v1`): grants a role in all namespaces.
 
-use muster_apimachinery::{Column, ResourceInfo};
+use muster_apimachinery::ResourceInfo;
 use serde_json::Value;
 
 use crate::access::role;
@@ -8,32 +8,25 @@ use crate::access::role_binding;
 use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition, InvalidName};
-use crate::schema::Field;
+use crate::resource::{Access, Definition, InvalidName, Properties};
 
 pub(crate) struct ClusterRoleBinding;
 
 impl Definition for ClusterRoleBinding {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: role::GROUP,
-            kind: "ClusterRoleBinding",
-            plural: "clusterrolebindings",
-            singular: "clusterrolebinding",
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: role::GROUP,
+                kind: "ClusterRoleBinding",
+                plural: "clusterrolebindings",
+                singular: "clusterrolebinding",
+                ..ResourceInfo::CLUSTER
+            },
+            access: Access::AdminOnly,
+            columns: role_binding::COLUMNS,
+            fields: role_binding::FIELDS,
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::AdminOnly
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        role_binding::COLUMNS
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        role_binding::FIELDS
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {

@@ -6,7 +6,7 @@ use muster_model::Namespace;
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema::Type::{Flag, List, Text};
 use crate::schema::{Object, used};
 
@@ -21,22 +21,19 @@ static SPEC: Object = Object {
 pub(crate) struct IsolationPolicy;
 
 impl Definition for IsolationPolicy {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "muster.dev",
-            kind: "IsolationPolicy",
-            plural: "isolationpolicies",
-            singular: "isolationpolicy",
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "muster.dev",
+                kind: "IsolationPolicy",
+                plural: "isolationpolicies",
+                singular: "isolationpolicy",
+                ..ResourceInfo::CLUSTER
+            },
+            access: Access::AdminOnly,
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::AdminOnly
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, policy: &JsonCursor<'_>, findings: &mut Findings) {

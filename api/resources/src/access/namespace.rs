@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::object::ObjectView;
-use crate::resource::{Definition, InvalidName};
-use crate::schema::{Field, Type::Any, descriptive};
+use crate::resource::{Definition, InvalidName, Properties};
+use crate::schema::{Type::Any, descriptive};
 use crate::source::Source;
 use crate::status::{Condition, ResourceStatus};
 
@@ -43,40 +43,31 @@ pub enum NamespacePhase {
 pub(crate) struct Namespace;
 
 impl Definition for Namespace {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "Namespace",
-            plural: "namespaces",
-            singular: "namespace",
-            short_names: &["ns"],
-            // All but `deletecollection`: nobody wants to lose all namespaces at once.
-            verbs: &[
-                Verb::Create,
-                Verb::Delete,
-                Verb::Get,
-                Verb::List,
-                Verb::Patch,
-                Verb::Update,
-                Verb::Watch,
-            ],
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "Namespace",
+                plural: "namespaces",
+                singular: "namespace",
+                short_names: &["ns"],
+                // All but `deletecollection`: nobody wants to lose all namespaces at once.
+                verbs: &[
+                    Verb::Create,
+                    Verb::Delete,
+                    Verb::Get,
+                    Verb::List,
+                    Verb::Patch,
+                    Verb::Update,
+                    Verb::Watch,
+                ],
+                ..ResourceInfo::CLUSTER
+            },
+            source: Source::Namespaces,
+            columns: const { &[Column::NAME, Column::at("Status", "/status/phase"), Column::AGE] },
+            fields: const { &[descriptive("spec", Any)] },
+            annotation_scopes: &[Scope::Namespace],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn source(&self) -> Source {
-        Source::Namespaces
-    }
-
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::Namespace]
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const { &[Column::NAME, Column::at("Status", "/status/phase"), Column::AGE] }
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        const { &[descriptive("spec", Any)] }
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {

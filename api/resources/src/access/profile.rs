@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::queues::resource_quota;
-use crate::resource::{Access, Definition, InvalidName};
+use crate::resource::{Access, Definition, InvalidName, Properties};
 use crate::schema::Type::{Any, List, Object as Obj};
 use crate::schema::{Object, used};
 use crate::status::{Condition, ResourceStatus};
@@ -55,36 +55,30 @@ pub(crate) struct Profile {
 }
 
 impl Definition for Profile {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "kubeflow.org",
-            version: self.version,
-            kind: "Profile",
-            plural: "profiles",
-            singular: "profile",
-            subresources: &[Subresource::STATUS],
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "kubeflow.org",
+                version: self.version,
+                kind: "Profile",
+                plural: "profiles",
+                singular: "profile",
+                subresources: &[Subresource::STATUS],
+                ..ResourceInfo::CLUSTER
+            },
+            // A profile makes its owner an admin of a namespace.
+            access: Access::AdminOnly,
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Owner", "/spec/owner/name"),
+                    Column::at("Status", "/status/conditions/0/type"),
+                    Column::AGE,
+                ]
+            },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    /// A profile makes its owner an admin of a namespace.
-    fn access(&self) -> Access {
-        Access::AdminOnly
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Owner", "/spec/owner/name"),
-                Column::at("Status", "/status/conditions/0/type"),
-                Column::AGE,
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {

@@ -3,7 +3,7 @@
 
 use muster_apimachinery::{ResourceInfo, Verb};
 
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::source::Source;
 
 pub(crate) struct Review(ResourceInfo);
@@ -52,15 +52,16 @@ pub(crate) static TOKEN_REVIEW: Review = Review(ResourceInfo {
 });
 
 impl Definition for Review {
-    fn info(&self) -> ResourceInfo {
-        self.0.clone()
-    }
-
-    fn source(&self) -> Source {
-        Source::Reviews
-    }
-
-    fn access(&self) -> Access {
-        if self.0.group == AUTHORIZATION.group { Access::AdminOnly } else { Access::Ordinary }
+    fn properties(&self) -> Properties {
+        Properties {
+            info: self.0.clone(),
+            source: Source::Reviews,
+            access: if self.0.group == AUTHORIZATION.group {
+                Access::AdminOnly
+            } else {
+                Access::Ordinary
+            },
+            ..Properties::DEFAULT
+        }
     }
 }

@@ -4,7 +4,7 @@ use muster_apimachinery::{Column, ResourceInfo};
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition, InvalidName};
+use crate::resource::{Access, Definition, InvalidName, Properties};
 use crate::schema::Type::{self, List, Object as Obj, Text};
 use crate::schema::{Field, Object, used};
 
@@ -32,26 +32,20 @@ pub(crate) static COLUMNS: &[Column] =
 pub(crate) struct Role;
 
 impl Definition for Role {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: GROUP,
-            kind: "Role",
-            plural: "roles",
-            singular: "role",
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: GROUP,
+                kind: "Role",
+                plural: "roles",
+                singular: "role",
+                ..ResourceInfo::NAMESPACED
+            },
+            access: Access::AdminOnly,
+            columns: COLUMNS,
+            fields: FIELDS,
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::AdminOnly
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        FIELDS
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {

@@ -7,7 +7,7 @@ use crate::access::role;
 use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition, InvalidName};
+use crate::resource::{Access, Definition, InvalidName, Properties};
 use crate::schema::Type::{List, Object as Obj, Text};
 use crate::schema::{Field, Object, used};
 
@@ -43,26 +43,20 @@ pub(crate) static COLUMNS: &[Column] = &[
 pub(crate) struct RoleBinding;
 
 impl Definition for RoleBinding {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: role::GROUP,
-            kind: "RoleBinding",
-            plural: "rolebindings",
-            singular: "rolebinding",
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: role::GROUP,
+                kind: "RoleBinding",
+                plural: "rolebindings",
+                singular: "rolebinding",
+                ..ResourceInfo::NAMESPACED
+            },
+            access: Access::AdminOnly,
+            columns: COLUMNS,
+            fields: FIELDS,
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::AdminOnly
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        FIELDS
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {

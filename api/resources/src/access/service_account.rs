@@ -2,8 +2,8 @@
 
 use muster_apimachinery::{ResourceInfo, Subresource, Verb};
 
-use crate::resource::Definition;
-use crate::schema::Type::{Any, Flag, List, Object as Obj};
+use crate::resource::{Definition, Properties};
+use crate::schema::Type::{Any, Flag, List as Obj};
 use crate::schema::{Field, core::LOCAL_REF, descriptive, ignored_unless, ignored_with_advice};
 
 pub(crate) struct ServiceAccount;
@@ -15,22 +15,22 @@ static FIELDS: &[Field] = &[
 ];
 
 impl Definition for ServiceAccount {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "ServiceAccount",
-            plural: "serviceaccounts",
-            singular: "serviceaccount",
-            short_names: &["sa"],
-            subresources: &[Subresource {
-                name: "token",
-                kind: Some(("authentication.k8s.io", "v1", "TokenRequest")),
-                verbs: &[Verb::Create],
-            }],
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "ServiceAccount",
+                plural: "serviceaccounts",
+                singular: "serviceaccount",
+                short_names: &["sa"],
+                subresources: &[Subresource {
+                    name: "token",
+                    kind: Some(("authentication.k8s.io", "v1", "TokenRequest")),
+                    verbs: &[Verb::Create],
+                }],
+                ..ResourceInfo::NAMESPACED
+            },
+            fields: FIELDS,
+            ..Properties::DEFAULT
         }
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        FIELDS
     }
 }

@@ -5,7 +5,7 @@ use muster_apimachinery::{Column, ResourceInfo};
 use crate::access::role;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition, InvalidName};
+use crate::resource::{Access, Definition, InvalidName, Properties};
 use crate::schema::Type::{Int32, Text};
 use crate::schema::{Object, used};
 
@@ -22,33 +22,27 @@ static SPEC: Object =
 pub(crate) struct UnixAccount;
 
 impl Definition for UnixAccount {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "muster.dev",
-            kind: "UnixAccount",
-            plural: "unixaccounts",
-            singular: "unixaccount",
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "muster.dev",
+                kind: "UnixAccount",
+                plural: "unixaccounts",
+                singular: "unixaccount",
+                ..ResourceInfo::CLUSTER
+            },
+            access: Access::AdminOnly,
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Account", "/spec/account"),
+                    Column::integer("UID", |mapping, _| mapping["spec"]["uid"].clone()),
+                    Column::AGE,
+                ]
+            },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::AdminOnly
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Account", "/spec/account"),
-                Column::integer("UID", |mapping, _| mapping["spec"]["uid"].clone()),
-                Column::AGE,
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     /// The names of service accounts contain colons.

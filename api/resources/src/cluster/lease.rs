@@ -4,7 +4,7 @@ use muster_apimachinery::{Column, ResourceInfo, parse_time};
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::{
     Object,
     Type::{Int32, Text},
@@ -27,22 +27,19 @@ static SPEC: Object = Object {
 pub(crate) struct Lease;
 
 impl Definition for Lease {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "coordination.k8s.io",
-            kind: "Lease",
-            plural: "leases",
-            singular: "lease",
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "coordination.k8s.io",
+                kind: "Lease",
+                plural: "leases",
+                singular: "lease",
+                ..ResourceInfo::NAMESPACED
+            },
+            columns: const { &[Column::NAME, Column::at("Holder", "/spec/holderIdentity"), Column::AGE] },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const { &[Column::NAME, Column::at("Holder", "/spec/holderIdentity"), Column::AGE] }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, lease: &JsonCursor<'_>, findings: &mut Findings) {

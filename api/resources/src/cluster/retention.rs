@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema::Type::Text;
 use crate::schema::{Object, used};
 
@@ -65,35 +65,29 @@ impl Retention {
 pub(crate) struct RetentionPolicy;
 
 impl Definition for RetentionPolicy {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "muster.dev",
-            kind: "RetentionPolicy",
-            plural: "retentionpolicies",
-            singular: "retentionpolicy",
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "muster.dev",
+                kind: "RetentionPolicy",
+                plural: "retentionpolicies",
+                singular: "retentionpolicy",
+                ..ResourceInfo::CLUSTER
+            },
+            access: Access::Limiting,
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Jobs", "/spec/jobs"),
+                    Column::at("Experiments", "/spec/experiments"),
+                    Column::at("Runs", "/spec/runs"),
+                    Column::at("Cached Results", "/spec/cachedResults"),
+                    Column::AGE,
+                ]
+            },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::Limiting
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Jobs", "/spec/jobs"),
-                Column::at("Experiments", "/spec/experiments"),
-                Column::at("Runs", "/spec/runs"),
-                Column::at("Cached Results", "/spec/cachedResults"),
-                Column::AGE,
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, policy: &JsonCursor<'_>, findings: &mut Findings) {

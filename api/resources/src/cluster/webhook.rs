@@ -6,7 +6,7 @@ use muster_model::Problem;
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema::Type::{Any, Int64, List, Text};
 use crate::schema::{Object, used};
 
@@ -23,23 +23,20 @@ static NOTIFICATION_SPEC: Object = Object {
 pub(crate) struct Webhook;
 
 impl Definition for Webhook {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "muster.dev",
-            kind: "Webhook",
-            plural: "webhooks",
-            singular: "webhook",
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "muster.dev",
+                kind: "Webhook",
+                plural: "webhooks",
+                singular: "webhook",
+                ..ResourceInfo::CLUSTER
+            },
+            // The URL often contains a token.
+            access: Access::AdminOnly,
+            spec: Some(&WEBHOOK_SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    /// The URL often contains a token.
-    fn access(&self) -> Access {
-        Access::AdminOnly
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&WEBHOOK_SPEC)
     }
 
     fn check(&self, webhook: &JsonCursor<'_>, findings: &mut Findings) {
@@ -60,34 +57,28 @@ impl Definition for Webhook {
 pub(crate) struct Notification;
 
 impl Definition for Notification {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "muster.dev",
-            kind: "Notification",
-            plural: "notifications",
-            singular: "notification",
-            verbs: &[Verb::Delete, Verb::DeleteCollection, Verb::Get, Verb::List, Verb::Watch],
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "muster.dev",
+                kind: "Notification",
+                plural: "notifications",
+                singular: "notification",
+                verbs: &[Verb::Delete, Verb::DeleteCollection, Verb::Get, Verb::List, Verb::Watch],
+                ..ResourceInfo::CLUSTER
+            },
+            access: Access::AdminOnly,
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Webhook", "/spec/webhook"),
+                    Column::at("Job", "/spec/body/name"),
+                    Column::at("Error", "/status/error"),
+                    Column::AGE,
+                ]
+            },
+            spec: Some(&NOTIFICATION_SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::AdminOnly
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Webhook", "/spec/webhook"),
-                Column::at("Job", "/spec/body/name"),
-                Column::at("Error", "/status/error"),
-                Column::AGE,
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&NOTIFICATION_SPEC)
     }
 }

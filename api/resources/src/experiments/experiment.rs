@@ -23,7 +23,7 @@ use crate::experiments::{TRIALS, TrialPhase};
 use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Definition, InvalidName};
+use crate::resource::{Definition, InvalidName, Properties};
 use crate::schema::Object;
 use crate::status::status_cell;
 
@@ -54,33 +54,29 @@ const FINALIZERS: [&str; 2] = ["update-prometheus-metrics", "clean-metrics-in-db
 pub(crate) struct Experiment;
 
 impl Definition for Experiment {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo { kind: "Experiment", plural: "experiments", singular: "experiment", ..INFO }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                TYPE,
-                STATUS,
-                Column::AGE,
-                Column::at("Trials", "/status/trials").wide(),
-                Column::at("Best", "/status/currentOptimalTrial/bestTrialName").wide(),
-            ]
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "Experiment",
+                plural: "experiments",
+                singular: "experiment",
+                ..INFO
+            },
+            columns: const {
+                &[
+                    Column::NAME,
+                    TYPE,
+                    STATUS,
+                    Column::AGE,
+                    Column::at("Trials", "/status/trials").wide(),
+                    Column::at("Best", "/status/currentOptimalTrial/bestTrialName").wide(),
+                ]
+            },
+            spec: Some(&fields::SPEC),
+            starts_jobs: true,
+            annotation_scopes: &[Scope::Experiment],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&fields::SPEC)
-    }
-
-    fn starts_jobs(&self) -> bool {
-        true
-    }
-
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::Experiment]
     }
 
     fn actions(&self) -> Vec<Action> {

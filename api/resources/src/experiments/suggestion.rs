@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::experiments::experiment::{ALGORITHM, INFO, STATUS, TYPE};
 use crate::experiments::{Assignment, TRIALS};
 use crate::object::ObjectView;
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::{Int32, Object as Obj, Text};
 use crate::schema::{Object, used};
 
@@ -39,25 +39,27 @@ struct TrialSpec {
 pub(crate) struct Suggestion;
 
 impl Definition for Suggestion {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo { kind: "Suggestion", plural: "suggestions", singular: "suggestion", ..INFO }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                TYPE,
-                STATUS,
-                Column::at("Requested", "/spec/requests"),
-                Column::at("Assigned", "/status/suggestionCount"),
-                Column::AGE,
-            ]
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "Suggestion",
+                plural: "suggestions",
+                singular: "suggestion",
+                ..INFO
+            },
+            columns: const {
+                &[
+                    Column::NAME,
+                    TYPE,
+                    STATUS,
+                    Column::at("Requested", "/spec/requests"),
+                    Column::at("Assigned", "/status/suggestionCount"),
+                    Column::AGE,
+                ]
+            },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     /// Derives the list of suggestions from the experiment's trials.

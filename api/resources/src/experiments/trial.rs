@@ -1,13 +1,14 @@
 //! Trial (`kubeflow.org/v1beta1`): one job of an experiment, with the values that it tries.
 
 use muster_apimachinery::{Column, ResourceInfo};
+use muster_model::annotations::Scope;
 use serde_json::Value;
 
 use crate::experiments::TrialStatus;
 use crate::experiments::experiment::{INFO, OBJECTIVE, STATUS, TYPE, remove_katib_finalizers};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::{Any, Flag, List, Map, Object as Obj, Text};
 use crate::schema::{Object, ignored_with_advice, used};
 use crate::status::{ResourceStatus, UNREADABLE_CELL};
@@ -35,29 +36,24 @@ static ASSIGNMENT: Object =
 pub(crate) struct Trial;
 
 impl Definition for Trial {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo { kind: "Trial", plural: "trials", singular: "trial", ..INFO }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                TYPE,
-                STATUS,
-                Column::AGE,
-                Column::text("Objective", |trial, _| objective(trial)).wide(),
-                Column::text("Parameters", |trial, _| assignments(trial).into()).wide(),
-            ]
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo { kind: "Trial", plural: "trials", singular: "trial", ..INFO },
+            columns: const {
+                &[
+                    Column::NAME,
+                    TYPE,
+                    STATUS,
+                    Column::AGE,
+                    Column::text("Objective", |trial, _| objective(trial)).wide(),
+                    Column::text("Parameters", |trial, _| assignments(trial).into()).wide(),
+                ]
+            },
+            spec: Some(&SPEC),
+            starts_jobs: true,
+            annotation_scopes: &[Scope::Job],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
-    }
-
-    fn starts_jobs(&self) -> bool {
-        true
     }
 
     fn check(&self, trial: &JsonCursor<'_>, findings: &mut Findings) {

@@ -8,30 +8,26 @@ use crate::jobs::training_runtime;
 use crate::jobs::trainjob::{Runtimes, runtimes};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition};
-use crate::schema::Field;
+use crate::resource::{Access, Definition, Properties};
 
 pub(crate) struct ClusterTrainingRuntime;
 
 impl Definition for ClusterTrainingRuntime {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "trainer.kubeflow.org",
-            version: "v1alpha1",
-            kind: runtimes::CLUSTER,
-            plural: "clustertrainingruntimes",
-            singular: "clustertrainingruntime",
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "trainer.kubeflow.org",
+                version: "v1alpha1",
+                kind: runtimes::CLUSTER,
+                plural: "clustertrainingruntimes",
+                singular: "clustertrainingruntime",
+                ..ResourceInfo::CLUSTER
+            },
+            // `TrainerClient` reads the runtime before it creates a job.
+            access: Access::Public,
+            fields: training_runtime::FIELDS,
+            ..Properties::DEFAULT
         }
-    }
-
-    /// `TrainerClient` reads the runtime before it creates a job.
-    fn access(&self) -> Access {
-        Access::Public
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        training_runtime::FIELDS
     }
 
     fn check(&self, runtime: &JsonCursor<'_>, findings: &mut Findings) {

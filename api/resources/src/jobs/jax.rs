@@ -32,6 +32,7 @@ static KIND_INFO: KindInfo = KindInfo {
     singular: "jaxjob",
     operator_name: "jaxjob-controller",
     selector_in_status: true,
+    spec: &SPEC,
     ..KindInfo::TRAINING
 };
 
@@ -57,10 +58,6 @@ static RULES: RoleRules = RoleRules {
 impl Kind for JaxJob {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &SPEC
     }
 
     fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {

@@ -32,7 +32,6 @@ use crate::jobs::trainjob::claims;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::{self, PodRules};
-use crate::schema::Object;
 
 /// The accepted values of `managedBy`.
 const MANAGERS: [&str; 2] = ["jobset.sigs.k8s.io/jobset-controller", MULTI_KUEUE];
@@ -49,18 +48,17 @@ static KIND_INFO: KindInfo = KindInfo {
     kind: "JobSet",
     plural: "jobsets",
     singular: "jobset",
-    short_names: &[],
     operator_name: "jobset-controller",
-    selector_in_status: false,
+    spec: &schema::SPEC,
+    suspend_path: Some("/spec/suspend"),
+    mutable: &["spec.suspend", "spec.ttlSecondsAfterFinished"],
+    mutable_suspended: &["spec.replicatedJobs"],
+    ..KindInfo::TRAINING
 };
 
 impl Kind for JobSet {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &schema::SPEC
     }
 
     fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
@@ -106,18 +104,6 @@ impl Kind for JobSet {
         if let Some(index) = labels.get_mut(COMPLETION_INDEX) {
             *index = replica.index.to_string();
         }
-    }
-
-    fn suspend_path(&self) -> Option<&'static str> {
-        Some("/spec/suspend")
-    }
-
-    fn mutable(&self) -> &'static [&'static str] {
-        &["spec.suspend", "spec.ttlSecondsAfterFinished"]
-    }
-
-    fn mutable_suspended(&self) -> &'static [&'static str] {
-        &["spec.replicatedJobs"]
     }
 
     fn show(&self, job: &JobView<'_>, _: &mut Map<String, Value>) -> Map<String, Value> {

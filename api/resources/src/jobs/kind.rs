@@ -5,8 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use muster_apimachinery::{Column, Subresource};
-use muster_model::annotations::Scope;
 use muster_model::{GangSpec, JobKey, RoleIndex};
 use serde_json::{Map, Value};
 
@@ -18,31 +16,6 @@ use crate::jobs::steps::Workflow;
 use crate::jobs::trainjob::runtimes::Runtimes;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::schema::Object;
-use crate::source::Source;
-
-/// The mutable fields of the v1 training kinds. The last three have no effect in Muster.
-const TRAINING_MUTABLE: [&str; 8] = [
-    "spec.runPolicy.activeDeadlineSeconds",
-    "spec.runPolicy.backoffLimit",
-    "spec.runPolicy.cleanPodPolicy",
-    "spec.runPolicy.suspend",
-    "spec.runPolicy.ttlSecondsAfterFinished",
-    "spec.runPolicy.schedulingPolicy.minAvailable",
-    "spec.runPolicy.schedulingPolicy.minResources",
-    "spec.runPolicy.schedulingPolicy.scheduleTimeoutSeconds",
-];
-
-/// Further fields of those kinds that are mutable while a job is suspended.
-const TRAINING_MUTABLE_SUSPENDED: [&str; 7] = [
-    "spec.jaxReplicaSpecs",
-    "spec.mpiReplicaSpecs",
-    "spec.mxReplicaSpecs",
-    "spec.paddleReplicaSpecs",
-    "spec.pytorchReplicaSpecs",
-    "spec.tfReplicaSpecs",
-    "spec.xgbReplicaSpecs",
-];
 
 /// The input from which a kind expands a job.
 pub(crate) struct Job<'m> {
@@ -52,7 +25,7 @@ pub(crate) struct Job<'m> {
     /// The job's namespace; empty if it is invalid.
     pub(crate) namespace: &'m str,
     pub(crate) metadata: JsonCursor<'m>,
-    /// `spec`, checked against [`Kind::spec`].
+    /// `spec`, checked against [`KindInfo::spec`].
     pub(crate) spec: JsonCursor<'m>,
     pub(crate) policies: &'m Policies,
     /// Kubernetes' gang fields; see [`crate::queues::scheduling::group::find`].
@@ -68,9 +41,6 @@ pub(crate) struct Job<'m> {
 /// One kind of job.
 pub(crate) trait Kind: Sync {
     fn kind_info(&self) -> &'static KindInfo;
-
-    /// The fields of `spec`.
-    fn spec(&self) -> &'static Object;
 
     /// Validates a job and expands it into a gang. The gang is used only if no errors were
     /// reported. Returns `None` if no gang can be built.
@@ -103,41 +73,6 @@ pub(crate) trait Kind: Sync {
         if self.is_master(replica.gang, replica.role, replica.index) {
             replica::set_label(labels, "job-role", "master");
         }
-    }
-
-    /// Where the objects of this resource come from.
-    fn source(&self) -> Source {
-        Source::Jobs
-    }
-
-    /// Which of Muster's annotations have an effect on the job itself.
-    fn scopes(&self) -> &'static [Scope] {
-        &[Scope::Job]
-    }
-
-    /// The JSON pointer of the field that suspends a job; `None` if the kind cannot be suspended.
-    fn suspend_path(&self) -> Option<&'static str> {
-        Some("/spec/runPolicy/suspend")
-    }
-
-    /// The fields that may change after the creation of a job.
-    fn mutable(&self) -> &'static [&'static str] {
-        &TRAINING_MUTABLE
-    }
-
-    /// Further fields that may change while a job is suspended. Changing them creates a new gang.
-    fn mutable_suspended(&self) -> &'static [&'static str] {
-        &TRAINING_MUTABLE_SUSPENDED
-    }
-
-    /// The columns that `kubectl get` shows.
-    fn columns(&self) -> &'static [Column] {
-        const { &[Column::NAME, status::STATE, Column::AGE] }
-    }
-
-    /// The subresources of a job.
-    fn subresources(&self) -> &'static [Subresource] {
-        &[Subresource::STATUS]
     }
 
     /// Returns the status of a job, and adds displayed defaults to `spec`.

@@ -37,6 +37,7 @@ static KIND_INFO: KindInfo = KindInfo {
     plural: "mxjobs",
     singular: "mxjob",
     operator_name: "mxjob-controller",
+    spec: &SPEC,
     ..KindInfo::TRAINING
 };
 
@@ -63,10 +64,6 @@ static RULES: RoleRules = RoleRules {
 impl Kind for MxJob {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &SPEC
     }
 
     fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {

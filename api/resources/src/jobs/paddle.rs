@@ -34,6 +34,7 @@ static KIND_INFO: KindInfo = KindInfo {
     singular: "paddlejob",
     operator_name: "paddlejob-controller",
     selector_in_status: true,
+    spec: &SPEC,
     ..KindInfo::TRAINING
 };
 
@@ -73,10 +74,6 @@ static RULES: RoleRules = RoleRules {
 impl Kind for PaddleJob {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &SPEC
     }
 
     fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {

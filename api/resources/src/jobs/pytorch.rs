@@ -44,6 +44,9 @@ static KIND_INFO: KindInfo = KindInfo {
     singular: "pytorchjob",
     operator_name: "pytorchjob-controller",
     selector_in_status: true,
+    spec: &SPEC,
+    scopes: &[Scope::Job, Scope::PyTorchJob],
+    subresources: &[Subresource::SCALE, Subresource::STATUS],
     ..KindInfo::TRAINING
 };
 
@@ -67,10 +70,6 @@ static RULES: RoleRules = RoleRules {
 impl Kind for PyTorchJob {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &SPEC
     }
 
     fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
@@ -136,14 +135,6 @@ impl Kind for PyTorchJob {
         };
 
         Some(GangSpec { elastic, ..roles::assemble(job, replica_specs, plan, findings)? })
-    }
-
-    fn scopes(&self) -> &'static [Scope] {
-        &[Scope::Job, Scope::PyTorchJob]
-    }
-
-    fn subresources(&self) -> &'static [Subresource] {
-        &[Subresource::SCALE, Subresource::STATUS]
     }
 
     fn is_master(&self, gang: &GangSpec, role: RoleIndex, index: u32) -> bool {

@@ -13,7 +13,6 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_apimachinery::Column;
 use muster_model::{
     GangSpec, JobKey, JobKind, Millis, Part, Problem, RAY_LAUNCHER_PATH, Rendezvous, RestartPolicy,
     RoleIndex, SuccessRule, Template, Variable, is_dns1123_subdomain,
@@ -29,7 +28,6 @@ use crate::jobs::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
 use crate::jobs::status::JobView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::schema::Object;
 
 const HEAD: &str = "Head";
 const MANAGERS: [&str; 2] = ["ray.io/kuberay-operator", MULTI_KUEUE];
@@ -49,18 +47,18 @@ static KIND_INFO: KindInfo = KindInfo {
     kind: JobKind::RAY,
     plural: "rayjobs",
     singular: "rayjob",
-    short_names: &[],
     operator_name: "kuberay-operator",
-    selector_in_status: false,
+    spec: &schema::SPEC,
+    suspend_path: Some("/spec/suspend"),
+    mutable: &["spec.suspend", "spec.activeDeadlineSeconds", "spec.deletionStrategy"],
+    mutable_suspended: &["spec.rayClusterSpec"],
+    columns: status::COLUMNS,
+    ..KindInfo::TRAINING
 };
 
 impl Kind for RayJob {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &schema::SPEC
     }
 
     fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
@@ -139,22 +137,6 @@ impl Kind for RayJob {
         ] {
             labels.insert(format!("ray.io/{name}"), value.to_owned());
         }
-    }
-
-    fn suspend_path(&self) -> Option<&'static str> {
-        Some("/spec/suspend")
-    }
-
-    fn mutable(&self) -> &'static [&'static str] {
-        &["spec.suspend", "spec.activeDeadlineSeconds", "spec.deletionStrategy"]
-    }
-
-    fn mutable_suspended(&self) -> &'static [&'static str] {
-        &["spec.rayClusterSpec"]
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        status::COLUMNS
     }
 
     fn show(&self, job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value> {

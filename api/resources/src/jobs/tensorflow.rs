@@ -39,6 +39,7 @@ static KIND_INFO: KindInfo = KindInfo {
     plural: "tfjobs",
     singular: "tfjob",
     operator_name: "tfjob-controller",
+    spec: &SPEC,
     ..KindInfo::TRAINING
 };
 
@@ -71,10 +72,6 @@ static RULES: RoleRules = RoleRules {
 impl Kind for TfJob {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &SPEC
     }
 
     fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {

@@ -7,26 +7,26 @@ use crate::jobs::plain::JOB_SPEC;
 use crate::jobs::trainjob::runtimes;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::{Any, List, Object as Obj};
 use crate::schema::{Field, Object, check_names, used};
 
 pub(crate) struct TrainingRuntime;
 
 impl Definition for TrainingRuntime {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "trainer.kubeflow.org",
-            version: "v1alpha1",
-            kind: runtimes::NAMESPACED,
-            plural: "trainingruntimes",
-            singular: "trainingruntime",
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "trainer.kubeflow.org",
+                version: "v1alpha1",
+                kind: runtimes::NAMESPACED,
+                plural: "trainingruntimes",
+                singular: "trainingruntime",
+                ..ResourceInfo::NAMESPACED
+            },
+            fields: FIELDS,
+            ..Properties::DEFAULT
         }
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        FIELDS
     }
 
     fn check(&self, runtime: &JsonCursor<'_>, findings: &mut Findings) {

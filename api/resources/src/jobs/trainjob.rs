@@ -54,7 +54,7 @@ use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::pod_default;
 use crate::pods::{self, PodRules};
-use crate::schema::{Object, check, core::POD_TEMPLATE};
+use crate::schema::{check, core::POD_TEMPLATE};
 
 /// The accepted values of `managedBy`.
 const MANAGERS: [&str; 2] = ["trainer.kubeflow.org/trainjob-controller", MULTI_KUEUE];
@@ -66,18 +66,27 @@ static KIND_INFO: KindInfo = KindInfo {
     kind: "TrainJob",
     plural: "trainjobs",
     singular: "trainjob",
-    short_names: &[],
     operator_name: "trainjob-controller",
-    selector_in_status: false,
+    spec: &schema::SPEC,
+    suspend_path: Some("/spec/suspend"),
+    mutable: &["spec.suspend"],
+    mutable_suspended: &[
+        "spec.podSpecOverrides",
+        "spec.podTemplateOverrides",
+        "spec.runtimePatches",
+    ],
+    columns: &[
+        Column::NAME,
+        STATE,
+        Column::at("Runtime", "/spec/runtimeRef/name").wide(),
+        Column::AGE,
+    ],
+    ..KindInfo::TRAINING
 };
 
 impl Kind for TrainJob {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &schema::SPEC
     }
 
     fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
@@ -138,11 +147,6 @@ impl Kind for TrainJob {
         role == RoleIndex(0) && index == 0
     }
 
-    fn columns(&self) -> &'static [Column] {
-        const RUNTIME: Column = Column::at("Runtime", "/spec/runtimeRef/name").wide();
-        const { &[Column::NAME, STATE, RUNTIME, Column::AGE] }
-    }
-
     /// Adds the labels of JobSet and of the Job controller.
     fn label(&self, job: &JobKey, replica: Replica<'_>, labels: &mut BTreeMap<String, String>) {
         let role = replica.gang.role(replica.role).name.lower();
@@ -157,18 +161,6 @@ impl Kind for TrainJob {
         ] {
             labels.insert(name.to_owned(), value.to_owned());
         }
-    }
-
-    fn suspend_path(&self) -> Option<&'static str> {
-        Some("/spec/suspend")
-    }
-
-    fn mutable(&self) -> &'static [&'static str] {
-        &["spec.suspend"]
-    }
-
-    fn mutable_suspended(&self) -> &'static [&'static str] {
-        &["spec.podSpecOverrides", "spec.podTemplateOverrides", "spec.runtimePatches"]
     }
 
     fn show(&self, job: &JobView<'_>, _: &mut Map<String, Value>) -> Map<String, Value> {

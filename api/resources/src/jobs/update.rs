@@ -39,14 +39,16 @@ const LAUNCHER_PATH: &str = "metadata.annotations[muster.dev/launcher]";
 
 /// Whether the stored job is suspended.
 fn is_suspended(stored: &Value, kind: &dyn Kind) -> bool {
-    kind.suspend_path().and_then(|path| stored.pointer(path)).is_some_and(|value| *value == true)
+    let path = kind.kind_info().suspend_path;
+    path.and_then(|path| stored.pointer(path)).is_some_and(|value| *value == true)
 }
 
 /// Whether two versions of a job have the same spec, apart from the field that suspends it.
 pub(crate) fn has_same_spec(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
     let without_suspend = |manifest: &Value| {
         let mut manifest = manifest.clone();
-        if let Some((parent, name)) = kind.suspend_path().and_then(|path| path.rsplit_once('/'))
+        if let Some((parent, name)) =
+            kind.kind_info().suspend_path.and_then(|path| path.rsplit_once('/'))
             && let Some(Value::Object(fields)) = manifest.pointer_mut(parent)
             && fields.get(name).is_some_and(Value::is_boolean)
         {
@@ -66,7 +68,7 @@ pub(crate) fn keeps_gang(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
 }
 
 fn mutable(stored: &Value, kind: &dyn Kind) -> Vec<&'static str> {
-    kind.mutable().iter().copied().chain(scales(stored).then_some(WORKERS)).collect()
+    kind.kind_info().mutable.iter().copied().chain(scales(stored).then_some(WORKERS)).collect()
 }
 
 /// Whether an update gives [`RESUME`] a new value. A job with an owner cannot be resumed, because
@@ -74,7 +76,7 @@ fn mutable(stored: &Value, kind: &dyn Kind) -> Vec<&'static str> {
 pub(crate) fn resumes(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
     let path = ["metadata", "annotations", RESUME];
     value_at(new, &path).is_some_and(|value| Some(value) != value_at(stored, &path))
-        && kind.suspend_path().is_some()
+        && kind.kind_info().suspend_path.is_some()
         && stored.owner().is_none()
 }
 
@@ -97,12 +99,13 @@ pub(crate) fn immutable(
     new: &Value,
     kind: &dyn Kind,
 ) -> Vec<FieldError> {
-    let more = kind.mutable_suspended();
+    let more = kind.kind_info().mutable_suspended;
     if replaces_spec(stored, status, new, kind) {
         return differences(stored, new, &["spec", FOLDER_PATH, LAUNCHER_PATH]);
     }
     if is_suspended(stored, kind) {
-        return differences(stored, new, &[kind.mutable(), more, &[FOLDER_PATH]].concat());
+        let mutable = [kind.kind_info().mutable, more, &[FOLDER_PATH]].concat();
+        return differences(stored, new, &mutable);
     }
 
     let mut mutable = mutable(stored, kind);
@@ -112,7 +115,7 @@ pub(crate) fn immutable(
     let mut errors = differences(stored, new, &mutable);
     for error in &mut errors {
         let path = error.path.as_str();
-        let advice = if has_ended(status) && kind.suspend_path().is_some() {
+        let advice = if has_ended(status) && kind.kind_info().suspend_path.is_some() {
             "the job has ended; replace it with `kubectl replace --force` or `muster run`, or \
              continue it from its checkpoints with `muster run --resume`"
         } else if path == WORKERS {

@@ -33,6 +33,7 @@ static KIND_INFO: KindInfo = KindInfo {
     plural: "xgboostjobs",
     singular: "xgboostjob",
     operator_name: "xgboostjob-controller",
+    spec: &SPEC,
     ..KindInfo::TRAINING
 };
 
@@ -54,10 +55,6 @@ static RULES: RoleRules = RoleRules {
 impl Kind for XgBoostJob {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &SPEC
     }
 
     fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {

@@ -223,20 +223,14 @@ type RawDocument = (Value, Location);
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark as PowerShell writes it.
 fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
+    let text = match bytes {
+        [0xff, 0xfe, ..] => String::from_utf16le(bytes),
+        [0xfe, 0xff, ..] => String::from_utf16be(bytes),
         _ => {
             let text = std::str::from_utf8(bytes);
             return text.map(Cow::Borrowed).map_err(|error| not_utf8(bytes, error.valid_up_to()));
         }
     };
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err(Error::NotUtf16);
-    }
-
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
     text.map(Cow::Owned).map_err(|_| Error::NotUtf16)
 }
 

@@ -3,7 +3,7 @@
 
 use muster_apimachinery::{Column, ResourceInfo};
 
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::{Map, Text};
 use crate::schema::{Object, used};
 
@@ -23,22 +23,24 @@ static SPEC: Object = Object {
 pub(crate) struct Pipeline;
 
 impl Definition for Pipeline {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo { kind: "Pipeline", plural: "pipelines", singular: "pipeline", ..INFO }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Display Name", "/spec/displayName"),
-                Column::AGE,
-                Column::at("Description", "/spec/description").wide(),
-            ]
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "Pipeline",
+                plural: "pipelines",
+                singular: "pipeline",
+                ..INFO
+            },
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Display Name", "/spec/displayName"),
+                    Column::AGE,
+                    Column::at("Description", "/spec/description").wide(),
+                ]
+            },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 }

@@ -4,7 +4,7 @@
 use muster_apimachinery::{Column, ResourceInfo};
 
 use crate::pipelines::pipeline_run::INFO;
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::{Flag, Text};
 use crate::schema::{Object, used};
 
@@ -16,20 +16,19 @@ static SPEC: Object = Object {
 pub(crate) struct PipelineExperiment;
 
 impl Definition for PipelineExperiment {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "PipelineExperiment",
-            plural: "pipelineexperiments",
-            singular: "pipelineexperiment",
-            ..INFO
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "PipelineExperiment",
+                plural: "pipelineexperiments",
+                singular: "pipelineexperiment",
+                ..INFO
+            },
+            columns: const {
+                &[Column::NAME, Column::at("Display Name", "/spec/displayName"), Column::AGE]
+            },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const { &[Column::NAME, Column::at("Display Name", "/spec/displayName"), Column::AGE] }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 }

@@ -12,7 +12,7 @@ use crate::parse::document::shorten;
 use crate::parse::findings::Findings;
 use crate::pipelines::schema::check_fields;
 use crate::pipelines::{RunStatus, porting_warnings};
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::{Any, Flag, Int32, Int64, Map, Object as Obj, Text};
 use crate::schema::{Object, used};
 use crate::status::{ResourceStatus, UNREADABLE_CELL};
@@ -62,37 +62,31 @@ const MAX_CELL_CHARS: usize = 100;
 pub(crate) struct PipelineRun;
 
 impl Definition for PipelineRun {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "PipelineRun",
-            plural: "pipelineruns",
-            singular: "pipelinerun",
-            categories: &["all", "pipelines"],
-            ..INFO
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "PipelineRun",
+                plural: "pipelineruns",
+                singular: "pipelinerun",
+                categories: &["all", "pipelines"],
+                ..INFO
+            },
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("State", "/status/state"),
+                    Column::AGE,
+                    Column::text("Duration", duration),
+                    Column::text("Parameters", |run, _| assignments(&run["spec"]["parameters"])),
+                    Column::text("Metrics", |run, _| assignments(&run["status"]["metrics"])).wide(),
+                    Column::at("Pipeline", "/spec/pipelineSpec/pipelineInfo/name").wide(),
+                    Column::at("Error", "/status/error").wide(),
+                ]
+            },
+            spec: Some(&SPEC),
+            annotation_scopes: &[Scope::PipelineRun],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::PipelineRun]
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("State", "/status/state"),
-                Column::AGE,
-                Column::text("Duration", duration),
-                Column::text("Parameters", |run, _| assignments(&run["spec"]["parameters"])),
-                Column::text("Metrics", |run, _| assignments(&run["status"]["metrics"])).wide(),
-                Column::at("Pipeline", "/spec/pipelineSpec/pipelineInfo/name").wide(),
-                Column::at("Error", "/status/error").wide(),
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn actions(&self) -> Vec<Action> {

@@ -7,7 +7,7 @@ use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pipelines::pipeline::INFO;
 use crate::pipelines::pipeline_run::check_pipeline;
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::{Any, Map, Text};
 use crate::schema::{Object, used};
 
@@ -28,28 +28,25 @@ static SPEC: Object = Object {
 pub(crate) struct PipelineVersion;
 
 impl Definition for PipelineVersion {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "PipelineVersion",
-            plural: "pipelineversions",
-            singular: "pipelineversion",
-            ..INFO
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "PipelineVersion",
+                plural: "pipelineversions",
+                singular: "pipelineversion",
+                ..INFO
+            },
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Pipeline", "/spec/pipelineName"),
+                    Column::AGE,
+                    Column::at("Description", "/spec/description").wide(),
+                ]
+            },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Pipeline", "/spec/pipelineName"),
-                Column::AGE,
-                Column::at("Description", "/spec/description").wide(),
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, version: &JsonCursor<'_>, findings: &mut Findings) {

@@ -10,7 +10,7 @@ use crate::action::Action;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pipelines::pipeline_run::{INFO, VERSION, check_not_negative, check_pipeline};
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::{Any, Flag, Int32, Int64, Map, Object as Obj, Text};
 use crate::schema::{Object, used};
 
@@ -41,35 +41,29 @@ static SPEC: Object = Object {
 pub(crate) struct RecurringRun;
 
 impl Definition for RecurringRun {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "RecurringRun",
-            plural: "recurringruns",
-            singular: "recurringrun",
-            ..INFO
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "RecurringRun",
+                plural: "recurringruns",
+                singular: "recurringrun",
+                ..INFO
+            },
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Cron", "/spec/cron"),
+                    Column::at("Interval", "/spec/intervalSeconds"),
+                    Column::at("Runs", "/status/runs"),
+                    Column::AGE,
+                    Column::text("Next", next_run),
+                    Column::at("Error", "/status/error").wide(),
+                ]
+            },
+            spec: Some(&SPEC),
+            annotation_scopes: &[Scope::PipelineRun],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::PipelineRun]
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Cron", "/spec/cron"),
-                Column::at("Interval", "/spec/intervalSeconds"),
-                Column::at("Runs", "/status/runs"),
-                Column::AGE,
-                Column::text("Next", next_run),
-                Column::at("Error", "/status/error").wide(),
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn actions(&self) -> Vec<Action> {

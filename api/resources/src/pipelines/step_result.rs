@@ -4,7 +4,7 @@
 use muster_apimachinery::{Column, ResourceInfo};
 
 use crate::pipelines::pipeline_run::INFO;
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::Text;
 use crate::schema::{Object, used};
 
@@ -16,15 +16,17 @@ static SPEC: Object = Object {
 pub(crate) struct StepResult;
 
 impl Definition for StepResult {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo { kind: "StepResult", plural: "stepresults", singular: "stepresult", ..INFO }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const { &[Column::NAME, Column::at("Step", "/spec/path"), Column::AGE] }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "StepResult",
+                plural: "stepresults",
+                singular: "stepresult",
+                ..INFO
+            },
+            columns: const { &[Column::NAME, Column::at("Step", "/spec/path"), Column::AGE] },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
+        }
     }
 }

@@ -6,9 +6,8 @@ use serde_json::{Value, json};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::entries::{self, Encoding};
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::{
-    Field,
     Type::{Any, Flag},
     used,
 };
@@ -18,26 +17,24 @@ pub const TRAINER_INFO_NAME: &str = "kubeflow-trainer-public";
 /// The namespace of that ConfigMap.
 pub const TRAINER_INFO_NAMESPACE: &str = "kubeflow-system";
 
+const DATA: Column = Column::integer("Data", |map, _| entries::count(map));
+
 pub(crate) struct ConfigMap;
 
 impl Definition for ConfigMap {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "ConfigMap",
-            plural: "configmaps",
-            singular: "configmap",
-            short_names: &["cm"],
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "ConfigMap",
+                plural: "configmaps",
+                singular: "configmap",
+                short_names: &["cm"],
+                ..ResourceInfo::NAMESPACED
+            },
+            columns: const { &[Column::NAME, DATA, Column::AGE] },
+            fields: const { &[used("data", Any), used("binaryData", Any), used("immutable", Flag)] },
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const DATA: Column = Column::integer("Data", |map, _| entries::count(map));
-        const { &[Column::NAME, DATA, Column::AGE] }
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        const { &[used("data", Any), used("binaryData", Any), used("immutable", Flag)] }
     }
 
     fn shipped(&self, _: &[&dyn Definition]) -> Vec<Value> {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::{Any, List, Map, Object as Obj, Quantity, Text};
 use crate::schema::{
     Object, ignored, ignored_unless, ignored_with_advice, quantity, unsupported, used,
@@ -55,39 +55,33 @@ const MODES: [(&str, &str); 4] = [
 pub(crate) struct PersistentVolumeClaim;
 
 impl Definition for PersistentVolumeClaim {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "PersistentVolumeClaim",
-            plural: "persistentvolumeclaims",
-            singular: "persistentvolumeclaim",
-            short_names: &["pvc"],
-            subresources: &[Subresource::STATUS],
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "PersistentVolumeClaim",
+                plural: "persistentvolumeclaims",
+                singular: "persistentvolumeclaim",
+                short_names: &["pvc"],
+                subresources: &[Subresource::STATUS],
+                ..ResourceInfo::NAMESPACED
+            },
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Status", "/status/phase"),
+                    Column::at("Volume", "/spec/volumeName"),
+                    Column::at("Capacity", "/status/capacity/storage"),
+                    Column::text("Access Modes", |claim, _| access_modes(claim).into()),
+                    Column::at("StorageClass", "/spec/storageClassName"),
+                    Column::text("VolumeAttributesClass", |_, _| "<unset>".into()),
+                    Column::AGE,
+                    Column::text("VolumeMode", |_, _| "Filesystem".into()).wide(),
+                ]
+            },
+            spec: Some(&SPEC),
+            annotation_scopes: &[Scope::Claim],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Status", "/status/phase"),
-                Column::at("Volume", "/spec/volumeName"),
-                Column::at("Capacity", "/status/capacity/storage"),
-                Column::text("Access Modes", |claim, _| access_modes(claim).into()),
-                Column::at("StorageClass", "/spec/storageClassName"),
-                Column::text("VolumeAttributesClass", |_, _| "<unset>".into()),
-                Column::AGE,
-                Column::text("VolumeMode", |_, _| "Filesystem".into()).wide(),
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
-    }
-
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::Claim]
     }
 
     fn check(&self, claim: &JsonCursor<'_>, findings: &mut Findings) {

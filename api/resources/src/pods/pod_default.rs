@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::Type::{Flag, List, Map, Object as Obj, Text};
 use crate::schema::core::{CONTAINER, ENV, ENV_FROM, LOCAL_REF, MOUNT, VOLUME};
 use crate::schema::{LABEL_SELECTOR, Object, TOLERATION, ignored, used};
@@ -55,23 +55,20 @@ static SPEC: Object = Object {
 pub(crate) struct PodDefault;
 
 impl Definition for PodDefault {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "kubeflow.org",
-            version: "v1alpha1",
-            kind: "PodDefault",
-            plural: "poddefaults",
-            singular: "poddefault",
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "kubeflow.org",
+                version: "v1alpha1",
+                kind: "PodDefault",
+                plural: "poddefaults",
+                singular: "poddefault",
+                ..ResourceInfo::NAMESPACED
+            },
+            columns: const { &[Column::NAME, Column::at("Description", "/spec/desc"), Column::AGE] },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const { &[Column::NAME, Column::at("Description", "/spec/desc"), Column::AGE] }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, object: &JsonCursor<'_>, findings: &mut Findings) {

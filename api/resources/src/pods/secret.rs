@@ -9,9 +9,8 @@ use serde_json::{Map, Value};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::entries::{self, Encoding};
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema::{
-    Field,
     Type::{Any, Flag, Text},
     used,
 };
@@ -29,38 +28,32 @@ const TYPES: [(&str, &[&str]); 4] = [
 pub(crate) struct Secret;
 
 impl Definition for Secret {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "Secret",
-            plural: "secrets",
-            singular: "secret",
-            ..ResourceInfo::NAMESPACED
-        }
-    }
-
-    fn access(&self) -> Access {
-        Access::Confidential
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Type", "/type"),
-                Column::integer("Data", |secret, _| entries::count(secret)),
-                Column::AGE,
-            ]
-        }
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        const {
-            &[
-                used("data", Any),
-                used("stringData", Any),
-                used("type", Text),
-                used("immutable", Flag),
-            ]
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "Secret",
+                plural: "secrets",
+                singular: "secret",
+                ..ResourceInfo::NAMESPACED
+            },
+            access: Access::Confidential,
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Type", "/type"),
+                    Column::integer("Data", |secret, _| entries::count(secret)),
+                    Column::AGE,
+                ]
+            },
+            fields: const {
+                &[
+                    used("data", Any),
+                    used("stringData", Any),
+                    used("type", Text),
+                    used("immutable", Flag),
+                ]
+            },
+            ..Properties::DEFAULT
         }
     }
 

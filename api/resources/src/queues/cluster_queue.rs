@@ -11,7 +11,7 @@ use crate::metadata;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema;
 use crate::schema::Type::{Any, Int32, List, Object as Obj, Text};
 use crate::schema::{Object, ignored_with_advice, used};
@@ -63,42 +63,36 @@ static BORROW_WITHIN_COHORT: Object = Object {
 pub(crate) struct ClusterQueue(pub(crate) Version);
 
 impl Definition for ClusterQueue {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "ClusterQueue",
-            plural: "clusterqueues",
-            singular: "clusterqueue",
-            short_names: &["cq"],
-            subresources: &[Subresource::STATUS],
-            ..self.0.info()
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "ClusterQueue",
+                plural: "clusterqueues",
+                singular: "clusterqueue",
+                short_names: &["cq"],
+                subresources: &[Subresource::STATUS],
+                ..self.0.info()
+            },
+            access: Access::Limiting,
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::text("Cohort", |queue, _| cohort_of(queue).unwrap_or_default().into()),
+                    Column::text("Strategy", |queue, _| {
+                        queue["spec"]["queueingStrategy"]
+                            .as_str()
+                            .unwrap_or("BestEffortFIFO")
+                            .into()
+                    })
+                    .wide(),
+                    PENDING_WORKLOADS,
+                    ADMITTED_WORKLOADS.wide(),
+                ]
+            },
+            spec: Some(&SPEC),
+            annotation_scopes: &[Scope::ClusterQueue],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::Limiting
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::text("Cohort", |queue, _| cohort_of(queue).unwrap_or_default().into()),
-                Column::text("Strategy", |queue, _| {
-                    queue["spec"]["queueingStrategy"].as_str().unwrap_or("BestEffortFIFO").into()
-                })
-                .wide(),
-                PENDING_WORKLOADS,
-                ADMITTED_WORKLOADS.wide(),
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
-    }
-
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::ClusterQueue]
     }
 
     fn check(&self, queue: &JsonCursor<'_>, findings: &mut Findings) {

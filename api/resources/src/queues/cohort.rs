@@ -6,7 +6,7 @@ use muster_model::queues::Member;
 use super::{Version, member};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema::Type::{Object as Obj, Text};
 use crate::schema::{Object, used};
 
@@ -22,22 +22,19 @@ static SPEC: Object = Object {
 pub(crate) struct Cohort(pub(crate) Version);
 
 impl Definition for Cohort {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "Cohort",
-            plural: "cohorts",
-            singular: "cohort",
-            subresources: &[Subresource::STATUS],
-            ..self.0.info()
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "Cohort",
+                plural: "cohorts",
+                singular: "cohort",
+                subresources: &[Subresource::STATUS],
+                ..self.0.info()
+            },
+            access: Access::Limiting,
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::Limiting
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, cohort: &JsonCursor<'_>, findings: &mut Findings) {

@@ -9,7 +9,7 @@ use crate::metadata;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema;
 use crate::schema::Type::{List, Map, Object as Obj, Text};
 use crate::schema::{Object, descriptive, used};
@@ -37,22 +37,19 @@ static TAINT: Object = Object {
 pub(crate) struct ResourceFlavor(pub(crate) Version);
 
 impl Definition for ResourceFlavor {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "ResourceFlavor",
-            plural: "resourceflavors",
-            singular: "resourceflavor",
-            short_names: &["flavor", "flavors", "rf"],
-            ..self.0.info()
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "ResourceFlavor",
+                plural: "resourceflavors",
+                singular: "resourceflavor",
+                short_names: &["flavor", "flavors", "rf"],
+                ..self.0.info()
+            },
+            access: Access::Limiting,
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::Limiting
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, flavor: &JsonCursor<'_>, findings: &mut Findings) {

@@ -8,7 +8,7 @@ use super::cluster_queue::{ADMITTED_WORKLOADS, PENDING_WORKLOADS, stop_policy};
 use super::{Version, member, reference};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema::Type::{Object as Obj, Text};
 use crate::schema::{Object, ignored_with_advice, used};
 
@@ -28,39 +28,30 @@ static SPEC: Object = Object {
 pub(crate) struct LocalQueue(pub(crate) Version);
 
 impl Definition for LocalQueue {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "LocalQueue",
-            plural: "localqueues",
-            singular: "localqueue",
-            short_names: &["queue", "queues", "lq"],
-            namespaced: true,
-            subresources: &[Subresource::STATUS],
-            ..self.0.info()
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "LocalQueue",
+                plural: "localqueues",
+                singular: "localqueue",
+                short_names: &["queue", "queues", "lq"],
+                namespaced: true,
+                subresources: &[Subresource::STATUS],
+                ..self.0.info()
+            },
+            access: Access::Limiting,
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("ClusterQueue", "/spec/clusterQueue"),
+                    PENDING_WORKLOADS,
+                    ADMITTED_WORKLOADS,
+                ]
+            },
+            spec: Some(&SPEC),
+            annotation_scopes: &[Scope::LocalQueue],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::Limiting
-    }
-
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::LocalQueue]
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("ClusterQueue", "/spec/clusterQueue"),
-                PENDING_WORKLOADS,
-                ADMITTED_WORKLOADS,
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, queue: &JsonCursor<'_>, findings: &mut Findings) {

@@ -7,7 +7,7 @@ use muster_model::maintenance::MaintenanceWindow;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::rfc3339::timestamp;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema::Type::{List, Map, Text};
 use crate::schema::{Object, used};
 
@@ -26,33 +26,27 @@ static SPEC: Object = Object {
 pub(crate) struct Window;
 
 impl Definition for Window {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "muster.dev",
-            kind: "MaintenanceWindow",
-            plural: "maintenancewindows",
-            singular: "maintenancewindow",
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "muster.dev",
+                kind: "MaintenanceWindow",
+                plural: "maintenancewindows",
+                singular: "maintenancewindow",
+                ..ResourceInfo::CLUSTER
+            },
+            access: Access::Public,
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Start", "/spec/start"),
+                    Column::at("End", "/spec/end"),
+                    Column::AGE,
+                ]
+            },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::Public
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Start", "/spec/start"),
-                Column::at("End", "/spec/end"),
-                Column::AGE,
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, window: &JsonCursor<'_>, findings: &mut Findings) {

@@ -6,25 +6,24 @@ use muster_apimachinery::ResourceInfo;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::queues::scheduling::group::{self, POD_GROUP_SPEC};
-use crate::resource::Definition;
-use crate::schema::Object;
+use crate::resource::{Definition, Properties};
 
 pub(crate) struct PodGroup;
 
 impl Definition for PodGroup {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "scheduling.k8s.io",
-            version: "v1beta1",
-            kind: "PodGroup",
-            plural: "podgroups",
-            singular: "podgroup",
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "scheduling.k8s.io",
+                version: "v1beta1",
+                kind: "PodGroup",
+                plural: "podgroups",
+                singular: "podgroup",
+                ..ResourceInfo::NAMESPACED
+            },
+            spec: Some(&POD_GROUP_SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&POD_GROUP_SPEC)
     }
 
     fn check(&self, pod_group: &JsonCursor<'_>, findings: &mut Findings) {

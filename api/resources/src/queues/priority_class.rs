@@ -6,9 +6,8 @@ use muster_model::queues;
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema::{
-    Field,
     Type::{Flag, Int32, Text},
     used,
 };
@@ -19,50 +18,41 @@ const MAX_USER_PRIORITY: i64 = 1_000_000_000;
 pub(crate) struct PriorityClass;
 
 impl Definition for PriorityClass {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "scheduling.k8s.io",
-            kind: "PriorityClass",
-            plural: "priorityclasses",
-            singular: "priorityclass",
-            short_names: &["pc"],
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "scheduling.k8s.io",
+                kind: "PriorityClass",
+                plural: "priorityclasses",
+                singular: "priorityclass",
+                short_names: &["pc"],
+                ..ResourceInfo::CLUSTER
+            },
+            access: Access::Public,
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::integer("Value", |class, _| class["value"].clone()),
+                    Column::text("Global-Default", |class, _| {
+                        (class["globalDefault"] == true).to_string().into()
+                    }),
+                    Column::AGE,
+                    Column::text("PreemptionPolicy", |class, _| {
+                        class["preemptionPolicy"].as_str().unwrap_or("PreemptLowerPriority").into()
+                    }),
+                ]
+            },
+            fields: const {
+                &[
+                    used("value", Int32),
+                    used("globalDefault", Flag),
+                    used("description", Text),
+                    used("preemptionPolicy", Text),
+                ]
+            },
+            annotation_scopes: &[Scope::PriorityClass],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::Public
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::integer("Value", |class, _| class["value"].clone()),
-                Column::text("Global-Default", |class, _| {
-                    (class["globalDefault"] == true).to_string().into()
-                }),
-                Column::AGE,
-                Column::text("PreemptionPolicy", |class, _| {
-                    class["preemptionPolicy"].as_str().unwrap_or("PreemptLowerPriority").into()
-                }),
-            ]
-        }
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        const {
-            &[
-                used("value", Int32),
-                used("globalDefault", Flag),
-                used("description", Text),
-                used("preemptionPolicy", Text),
-            ]
-        }
-    }
-
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::PriorityClass]
     }
 
     fn check(&self, class: &JsonCursor<'_>, findings: &mut Findings) {

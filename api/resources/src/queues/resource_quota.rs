@@ -9,7 +9,7 @@ use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::nodes::rule;
-use crate::resource::{Access, Definition, QuotaResource};
+use crate::resource::{Access, Definition, Properties, QuotaResource};
 use crate::schema::Type::{Any, List, Map as MapOf, Object as Obj, Quantity as Amount, Text};
 use crate::schema::{self, Object, unsupported};
 use crate::source::Source;
@@ -44,36 +44,32 @@ static SCOPE: Object = Object {
 pub(crate) struct ResourceQuota;
 
 impl Definition for ResourceQuota {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "ResourceQuota",
-            plural: "resourcequotas",
-            singular: "resourcequota",
-            short_names: &["quota"],
-            subresources: &[Subresource::STATUS],
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "ResourceQuota",
+                plural: "resourcequotas",
+                singular: "resourcequota",
+                short_names: &["quota"],
+                subresources: &[Subresource::STATUS],
+                ..ResourceInfo::NAMESPACED
+            },
+            access: Access::Limiting,
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::text("Request", |quota, _| {
+                        used(quota, |name| !name.starts_with("limits."))
+                    }),
+                    Column::text("Limit", |quota, _| {
+                        used(quota, |name| name.starts_with("limits."))
+                    }),
+                    Column::AGE,
+                ]
+            },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::Limiting
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::text("Request", |quota, _| {
-                    used(quota, |name| !name.starts_with("limits."))
-                }),
-                Column::text("Limit", |quota, _| used(quota, |name| name.starts_with("limits."))),
-                Column::AGE,
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, quota: &JsonCursor<'_>, findings: &mut Findings) {
@@ -153,7 +149,7 @@ fn read_class_rules(quota: &JsonCursor<'_>, findings: &mut Findings) -> Vec<Rule
 fn limited(name: &str) -> Option<QuotaResource> {
     if let Some(counted) = name.strip_prefix("count/") {
         let resource = JOB_KINDS.iter().find(|resource| resource.info().qualified() == counted)?;
-        return match resource.source() {
+        return match resource.properties().source {
             Source::Jobs => Some(QuotaResource::Jobs(JobKind(resource.info().kind.into()))),
             Source::Pods => Some(QuotaResource::Pods),
             _ => None,

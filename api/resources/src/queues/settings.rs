@@ -8,7 +8,7 @@ use muster_model::{Millis, ResourceName};
 use super::{limits, member};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema::Type::{Flag, Int32, Object as Obj, Quantity, Text};
 use crate::schema::{Object, used};
 
@@ -39,22 +39,19 @@ static HEADROOM: Object =
 pub(crate) struct Settings;
 
 impl Definition for Settings {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "muster.dev",
-            kind: "SchedulerConfig",
-            plural: "schedulerconfigs",
-            singular: "schedulerconfig",
-            ..ResourceInfo::CLUSTER
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "muster.dev",
+                kind: "SchedulerConfig",
+                plural: "schedulerconfigs",
+                singular: "schedulerconfig",
+                ..ResourceInfo::CLUSTER
+            },
+            access: Access::Limiting,
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::Limiting
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, settings: &JsonCursor<'_>, findings: &mut Findings) {

@@ -6,7 +6,7 @@ use muster_model::{LABEL_KEY, is_label_key};
 use super::Version;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema::Type::{List, Object as Obj, Text};
 use crate::schema::{Object, used};
 
@@ -23,21 +23,18 @@ static LEVEL: Object = Object { name: "TopologyLevel", fields: &[used("nodeLabel
 pub(crate) struct Topology(pub(crate) Version);
 
 impl Definition for Topology {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "Topology",
-            plural: "topologies",
-            singular: "topology",
-            ..self.0.info()
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "Topology",
+                plural: "topologies",
+                singular: "topology",
+                ..self.0.info()
+            },
+            access: Access::Limiting,
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::Limiting
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, topology: &JsonCursor<'_>, findings: &mut Findings) {

@@ -5,44 +5,38 @@ use muster_model::StatusConditions;
 use serde_json::Value;
 
 use super::Version;
-use crate::resource::Definition;
-use crate::schema::{Field, Type, used};
+use crate::resource::{Definition, Properties};
+use crate::schema::{Type, used};
 use crate::source::Source;
 use crate::status::status_cell;
 
 pub(crate) struct Workload;
 
 impl Definition for Workload {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "Workload",
-            plural: "workloads",
-            singular: "workload",
-            short_names: &["wl", "kwl", "kueueworkload", "kueueworkloads"],
-            namespaced: true,
-            verbs: Verb::READ,
-            ..Version::V1Beta2.info()
-        }
-    }
-
-    fn source(&self) -> Source {
-        Source::Workloads
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        const { &[used("spec", Type::Any), used("status", Type::Any)] }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Queue", "/spec/queueName"),
-                Column::at("Reserved in", "/status/admission/clusterQueue"),
-                Column::text("Admitted", |workload, _| condition(workload, "Admitted")),
-                Column::text("Finished", |workload, _| condition(workload, "Finished")),
-                Column::AGE,
-            ]
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "Workload",
+                plural: "workloads",
+                singular: "workload",
+                short_names: &["wl", "kwl", "kueueworkload", "kueueworkloads"],
+                namespaced: true,
+                verbs: Verb::READ,
+                ..Version::V1Beta2.info()
+            },
+            source: Source::Workloads,
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Queue", "/spec/queueName"),
+                    Column::at("Reserved in", "/status/admission/clusterQueue"),
+                    Column::text("Admitted", |workload, _| condition(workload, "Admitted")),
+                    Column::text("Finished", |workload, _| condition(workload, "Finished")),
+                    Column::AGE,
+                ]
+            },
+            fields: const { &[used("spec", Type::Any), used("status", Type::Any)] },
+            ..Properties::DEFAULT
         }
     }
 }

@@ -6,36 +6,29 @@ use muster_model::annotations::Scope;
 use super::Version;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::{Access, Definition};
+use crate::resource::{Access, Definition, Properties};
 use crate::schema::Type::{Int32, Text};
-use crate::schema::{Field, used};
+use crate::schema::used;
 
 pub(crate) struct WorkloadPriorityClass(pub(crate) Version);
 
 impl Definition for WorkloadPriorityClass {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "WorkloadPriorityClass",
-            plural: "workloadpriorityclasses",
-            singular: "workloadpriorityclass",
-            ..self.0.info()
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "WorkloadPriorityClass",
+                plural: "workloadpriorityclasses",
+                singular: "workloadpriorityclass",
+                ..self.0.info()
+            },
+            access: Access::Public,
+            columns: const {
+                &[Column::NAME, Column::integer("Value", |class, _| class["value"].clone())]
+            },
+            fields: const { &[used("value", Int32), used("description", Text)] },
+            annotation_scopes: &[Scope::PriorityClass],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn access(&self) -> Access {
-        Access::Public
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const { &[Column::NAME, Column::integer("Value", |class, _| class["value"].clone())] }
-    }
-
-    fn fields(&self) -> &'static [Field] {
-        const { &[used("value", Int32), used("description", Text)] }
-    }
-
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::PriorityClass]
     }
 
     fn check(&self, class: &JsonCursor<'_>, findings: &mut Findings) {

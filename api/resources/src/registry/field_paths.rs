@@ -27,13 +27,13 @@ impl Resource {
     pub fn may_have_field(self, path: &str) -> bool {
         let definition = self.definition();
         let (first, rest) = path.split_once('.').unwrap_or((path, ""));
-        match (first, definition.spec()) {
+        match (first, definition.properties().spec) {
             ("metadata", _) => Type::Object(&METADATA).has_path(rest),
             ("spec", Some(spec)) => Type::Object(spec).has_path(rest),
             ("status", _) if self.source() == Source::Pods => POD_STATUS.contains(&rest),
             ("status", _) if self.info().kind == "Job" => JOB_STATUS.contains(&rest),
             ("apiVersion" | "kind" | "status", _) | (_, None) => true,
-            (_, Some(_)) => !definition.fields().is_empty(),
+            (_, Some(_)) => !definition.properties().fields.is_empty(),
         }
     }
 }

@@ -44,7 +44,7 @@ impl Resource {
         stored: Option<&Value>,
         has_default_queue: bool,
     ) -> Option<String> {
-        let path = self.job()?.suspend_path()?;
+        let path = self.job()?.kind_info().suspend_path?;
         let labels = JsonCursor::root(job).field("metadata").field("labels");
         let cause = if labels.field(QUEUE_LABEL).nonempty().is_some() {
             format!("the job has the label {QUEUE_LABEL}")

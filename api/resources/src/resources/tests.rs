@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
-use crate::resource::Definition;
+use crate::resource::{Definition, Properties};
 use crate::schema::{
     Object,
     Type::{Int32, Text},
@@ -24,25 +24,22 @@ static SPEC: Object =
     Object { name: "SweepSpec", fields: &[used("algorithm", Text), used("maxTrialCount", Int32)] };
 
 impl Definition for Sweep {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            group: "example.org",
-            version: "v1beta1",
-            kind: "Sweep",
-            plural: "sweeps",
-            singular: "sweep",
-            short_names: &["sw"],
-            subresources: &[Subresource::STATUS],
-            ..ResourceInfo::NAMESPACED
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                group: "example.org",
+                version: "v1beta1",
+                kind: "Sweep",
+                plural: "sweeps",
+                singular: "sweep",
+                short_names: &["sw"],
+                subresources: &[Subresource::STATUS],
+                ..ResourceInfo::NAMESPACED
+            },
+            columns: const { &[Column::NAME, Column::at("Phase", "/status/phase"), Column::AGE] },
+            spec: Some(&SPEC),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const { &[Column::NAME, Column::at("Phase", "/status/phase"), Column::AGE] }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&SPEC)
     }
 
     fn check(&self, sweep: &JsonCursor<'_>, findings: &mut Findings) {

@@ -68,7 +68,7 @@ fn every_used_field_of_every_job_kind_has_an_effect() {
             }
             count += 1;
             match admit(example, &context) {
-                Ok(_) => coverage.examine(kind.spec(), example, outcome),
+                Ok(_) => coverage.examine(kind.kind_info().spec, example, outcome),
                 Err(rejection) => problems.push(rejection.to_string()),
             }
         }

@@ -16,8 +16,7 @@ use super::{INFO, READY, URL, schema};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::suggest::nearest;
-use crate::resource::{Definition, InvalidName};
-use crate::schema::Object;
+use crate::resource::{Definition, InvalidName, Properties};
 
 /// The most steps that a graph may have, and that one request may pass through.
 const MAX_STEPS: usize = 256;
@@ -27,23 +26,20 @@ const MAX_DEPTH: usize = 16;
 pub(crate) struct InferenceGraph;
 
 impl Definition for InferenceGraph {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            kind: "InferenceGraph",
-            plural: "inferencegraphs",
-            singular: "inferencegraph",
-            short_names: &["ig"],
-            categories: &["all"],
-            ..INFO
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                kind: "InferenceGraph",
+                plural: "inferencegraphs",
+                singular: "inferencegraph",
+                short_names: &["ig"],
+                categories: &["all"],
+                ..INFO
+            },
+            columns: const { &[Column::NAME, URL, READY, Column::AGE] },
+            spec: Some(&schema::GRAPH),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const { &[Column::NAME, URL, READY, Column::AGE] }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&schema::GRAPH)
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {

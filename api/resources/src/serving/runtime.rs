@@ -12,8 +12,7 @@ use super::{INFO, SERVER_CONTAINER, schema};
 use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
 use crate::pods::{self, PodRules};
-use crate::resource::Definition;
-use crate::schema::Object;
+use crate::resource::{Definition, Properties};
 
 /// The two kinds of runtimes.
 pub(crate) enum ServingRuntime {
@@ -22,42 +21,39 @@ pub(crate) enum ServingRuntime {
 }
 
 impl Definition for ServingRuntime {
-    fn info(&self) -> ResourceInfo {
-        match self {
-            Self::Namespaced => ResourceInfo {
-                kind: NAMESPACED_KIND,
-                plural: "servingruntimes",
-                singular: "servingruntime",
-                subresources: &[],
-                ..INFO
+    fn properties(&self) -> Properties {
+        Properties {
+            info: match self {
+                Self::Namespaced => ResourceInfo {
+                    kind: NAMESPACED_KIND,
+                    plural: "servingruntimes",
+                    singular: "servingruntime",
+                    subresources: &[],
+                    ..INFO
+                },
+                Self::Cluster => ResourceInfo {
+                    group: INFO.group,
+                    version: INFO.version,
+                    kind: CLUSTER_KIND,
+                    plural: "clusterservingruntimes",
+                    singular: "clusterservingruntime",
+                    ..ResourceInfo::CLUSTER
+                },
             },
-            Self::Cluster => ResourceInfo {
-                group: INFO.group,
-                version: INFO.version,
-                kind: CLUSTER_KIND,
-                plural: "clusterservingruntimes",
-                singular: "clusterservingruntime",
-                ..ResourceInfo::CLUSTER
+            columns: const {
+                &[
+                    Column::NAME,
+                    Column::at("Disabled", "/spec/disabled"),
+                    Column::text("ModelType", |runtime, _| {
+                        names(&runtime["spec"]["supportedModelFormats"])
+                    }),
+                    Column::text("Containers", |runtime, _| names(&runtime["spec"]["containers"])),
+                    Column::AGE,
+                ]
             },
+            spec: Some(&schema::RUNTIME),
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                Column::at("Disabled", "/spec/disabled"),
-                Column::text("ModelType", |runtime, _| {
-                    names(&runtime["spec"]["supportedModelFormats"])
-                }),
-                Column::text("Containers", |runtime, _| names(&runtime["spec"]["containers"])),
-                Column::AGE,
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&schema::RUNTIME)
     }
 
     fn check(&self, runtime: &JsonCursor<'_>, findings: &mut Findings) {

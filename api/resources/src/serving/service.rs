@@ -12,52 +12,50 @@ use crate::admission::{AdmitContext, AdmitJob};
 use crate::object::ObjectView;
 use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
-use crate::resource::{Definition, InvalidName};
-use crate::schema::Object;
+use crate::resource::{Definition, InvalidName, Properties};
 
 pub(crate) struct InferenceService;
 
 impl Definition for InferenceService {
-    fn info(&self) -> ResourceInfo {
-        ResourceInfo {
-            version: "v1beta1",
-            kind: "InferenceService",
-            plural: "inferenceservices",
-            singular: "inferenceservice",
-            short_names: &["isvc"],
-            categories: &["all"],
-            ..INFO
+    fn properties(&self) -> Properties {
+        Properties {
+            info: ResourceInfo {
+                version: "v1beta1",
+                kind: "InferenceService",
+                plural: "inferenceservices",
+                singular: "inferenceservice",
+                short_names: &["isvc"],
+                categories: &["all"],
+                ..INFO
+            },
+            columns: const {
+                &[
+                    Column::NAME,
+                    URL,
+                    READY,
+                    Column::text("Prev", |service, _| text(&previous(service)["percent"])),
+                    Column::text("Latest", |service, _| text(&latest(service)["percent"])),
+                    Column::text("PrevRolledoutRevision", |service, _| {
+                        text(&previous(service)["revisionName"])
+                    }),
+                    Column::text("LatestReadyRevision", |service, _| {
+                        text(&latest(service)["revisionName"])
+                    }),
+                    Column::AGE,
+                    Column::text("Replicas", |service, _| replicas(service)).wide(),
+                    Column::at("Model", "/status/modelStatus/states/targetModelState").wide(),
+                    Column::text("Reason", |service, _| {
+                        let ready = StatusConditions::of(service).find("Ready");
+                        ready.map_or("", StatusCondition::reason).into()
+                    })
+                    .wide(),
+                ]
+            },
+            spec: Some(&schema::SERVICE),
+            starts_jobs: true,
+            annotation_scopes: &[Scope::InferenceService, Scope::Job, Scope::PodTemplate],
+            ..Properties::DEFAULT
         }
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const {
-            &[
-                Column::NAME,
-                URL,
-                READY,
-                Column::text("Prev", |service, _| text(&previous(service)["percent"])),
-                Column::text("Latest", |service, _| text(&latest(service)["percent"])),
-                Column::text("PrevRolledoutRevision", |service, _| {
-                    text(&previous(service)["revisionName"])
-                }),
-                Column::text("LatestReadyRevision", |service, _| {
-                    text(&latest(service)["revisionName"])
-                }),
-                Column::AGE,
-                Column::text("Replicas", |service, _| replicas(service)).wide(),
-                Column::at("Model", "/status/modelStatus/states/targetModelState").wide(),
-                Column::text("Reason", |service, _| {
-                    let ready = StatusConditions::of(service).find("Ready");
-                    ready.map_or("", StatusCondition::reason).into()
-                })
-                .wide(),
-            ]
-        }
-    }
-
-    fn spec(&self) -> Option<&'static Object> {
-        Some(&schema::SERVICE)
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {
@@ -78,14 +76,6 @@ impl Definition for InferenceService {
     fn tolerates_stored_errors(&self, stored: &Value, new: &Value) -> bool {
         let canaries = &new["spec"]["canary"];
         items(canaries).is_empty() || *canaries == stored["spec"]["canary"]
-    }
-
-    fn starts_jobs(&self) -> bool {
-        true
-    }
-
-    fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::InferenceService, Scope::Job, Scope::PodTemplate]
     }
 
     /// A client that applies the same `sklearn` again, or replaces it, does not know that it is

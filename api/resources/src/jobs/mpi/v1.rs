@@ -28,9 +28,9 @@ static KIND_INFO: KindInfo = KindInfo {
     kind: "MPIJob",
     plural: "mpijobs",
     singular: "mpijob",
-    short_names: &[],
     operator_name: "mpijob-controller",
-    selector_in_status: false,
+    spec: &SPEC,
+    ..KindInfo::TRAINING
 };
 
 static SPEC: Object = Object {
@@ -47,10 +47,6 @@ static SPEC: Object = Object {
 impl Kind for MpiJobV1 {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &SPEC
     }
 
     fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {

@@ -34,9 +34,9 @@ static KIND_INFO: KindInfo = KindInfo {
     kind: "MPIJob",
     plural: "mpijobs",
     singular: "mpijob",
-    short_names: &[],
     operator_name: "mpi-operator",
-    selector_in_status: false,
+    spec: &SPEC,
+    ..KindInfo::TRAINING
 };
 
 const CREATION_POLICIES: [&str; 2] = ["AtStartup", "WaitForWorkersReady"];
@@ -58,10 +58,6 @@ static SPEC: Object = Object {
 impl Kind for MpiJob {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &SPEC
     }
 
     fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {

@@ -11,7 +11,6 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use muster_apimachinery::Column;
 use muster_model::{
     ArrayPolicy, Condition, ConditionStatus, ConditionType, GangSpec, JobKey, Millis, Naming,
     Rendezvous, RestartPolicy, RoleIndex, SuccessRule, Template, Variable,
@@ -53,9 +52,24 @@ static KIND_INFO: KindInfo = KindInfo {
     kind: "Job",
     plural: "jobs",
     singular: "job",
-    short_names: &[],
     operator_name: "job-controller",
-    selector_in_status: false,
+    spec: &SPEC,
+    suspend_path: Some("/spec/suspend"),
+    mutable: &[
+        "spec.suspend",
+        "spec.activeDeadlineSeconds",
+        "spec.ttlSecondsAfterFinished",
+        "spec.backoffLimit",
+    ],
+    mutable_suspended: &[
+        "spec.parallelism",
+        "spec.template.metadata",
+        "spec.template.spec.affinity",
+        "spec.template.spec.nodeSelector",
+        "spec.template.spec.tolerations",
+    ],
+    columns: columns::COLUMNS,
+    ..KindInfo::TRAINING
 };
 
 const ARRAY_ADVICE: &str = "it applies to an array: a Job with more completions than parallelism, \
@@ -88,10 +102,6 @@ pub(crate) static SPEC: Object = Object {
 impl Kind for BatchJob {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &SPEC
     }
 
     fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
@@ -169,35 +179,8 @@ impl Kind for BatchJob {
         }
     }
 
-    fn suspend_path(&self) -> Option<&'static str> {
-        Some("/spec/suspend")
-    }
-
-    fn mutable(&self) -> &'static [&'static str] {
-        &[
-            "spec.suspend",
-            "spec.activeDeadlineSeconds",
-            "spec.ttlSecondsAfterFinished",
-            "spec.backoffLimit",
-        ]
-    }
-
-    fn mutable_suspended(&self) -> &'static [&'static str] {
-        &[
-            "spec.parallelism",
-            "spec.template.metadata",
-            "spec.template.spec.affinity",
-            "spec.template.spec.nodeSelector",
-            "spec.template.spec.tolerations",
-        ]
-    }
-
     fn show(&self, job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value> {
         status(job, spec)
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        columns::COLUMNS
     }
 }
 

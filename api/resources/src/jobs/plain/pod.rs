@@ -9,7 +9,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use muster_apimachinery::{Column, Subresource, Verb};
+use muster_apimachinery::{Subresource, Verb};
 use muster_model::annotations::{Scope, canonical};
 use muster_model::{
     ConditionStatus, ConditionType, GangSpec, JobKey, Millis, Naming, Rendezvous, RestartPolicy,
@@ -28,7 +28,7 @@ use crate::jobs::status::{JobView, insert_times};
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::{self, PodRules};
-use crate::schema::{Object, core::BARE_POD};
+use crate::schema::core::BARE_POD;
 use crate::source::Source;
 
 pub(crate) struct BarePod;
@@ -39,8 +39,15 @@ static KIND_INFO: KindInfo = KindInfo {
     plural: "pods",
     singular: "pod",
     short_names: &["po"],
-    operator_name: "",
-    selector_in_status: false,
+    spec: &BARE_POD,
+    source: Source::Pods,
+    scopes: &[Scope::Job, Scope::PodTemplate, Scope::Replica],
+    suspend_path: None,
+    mutable: &["spec.activeDeadlineSeconds"],
+    mutable_suspended: &[],
+    columns: columns::COLUMNS,
+    subresources: SUBRESOURCES,
+    ..KindInfo::TRAINING
 };
 
 static SUBRESOURCES: &[Subresource] = &[
@@ -71,10 +78,6 @@ static SUBRESOURCES: &[Subresource] = &[
 impl Kind for BarePod {
     fn kind_info(&self) -> &'static KindInfo {
         &KIND_INFO
-    }
-
-    fn spec(&self) -> &'static Object {
-        &BARE_POD
     }
 
     fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
@@ -125,34 +128,6 @@ impl Kind for BarePod {
     }
 
     fn label(&self, _: &JobKey, _: Replica<'_>, _: &mut BTreeMap<String, String>) {}
-
-    fn source(&self) -> Source {
-        Source::Pods
-    }
-
-    fn scopes(&self) -> &'static [Scope] {
-        &[Scope::Job, Scope::PodTemplate, Scope::Replica]
-    }
-
-    fn suspend_path(&self) -> Option<&'static str> {
-        None
-    }
-
-    fn mutable(&self) -> &'static [&'static str] {
-        &["spec.activeDeadlineSeconds"]
-    }
-
-    fn mutable_suspended(&self) -> &'static [&'static str] {
-        &[]
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        columns::COLUMNS
-    }
-
-    fn subresources(&self) -> &'static [Subresource] {
-        SUBRESOURCES
-    }
 
     fn show(&self, job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value> {
         defaults::pod(spec);

@@ -107,7 +107,7 @@ pub(crate) fn find<'m>(
     findings: &mut Findings,
 ) -> JsonCursor<'m> {
     let own = spec.field("scheduling");
-    let value = if kind.spec().has("scheduling") { own.value() } else { None };
+    let value = if kind.kind_info().spec.has("scheduling") { own.value() } else { None };
     let own = JsonCursor::new(value, own.path().clone());
     check(&own, findings);
     let Some(reference) = find_field(spec, "schedulingGroup") else { return own };
