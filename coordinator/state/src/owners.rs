@@ -40,14 +40,7 @@ impl OwnedIndex {
         self.jobs.get(&phase).map_or(0, OrdSet::len)
     }
 
-    /// Returns the jobs in a phase whose status has changed after `since`, oldest change first.
-    pub fn jobs_since(&self, phase: JobPhase, since: Index) -> impl Iterator<Item = JobId> {
-        let first = (Index(since.0 + 1), JobId(0));
-        let jobs = self.jobs.get(&phase).into_iter();
-        jobs.flat_map(move |jobs| jobs.range(first..)).map(|(_, job)| *job)
-    }
-
-    /// The jobs in a phase.
+    /// The jobs in a phase, oldest change of status first.
     pub fn jobs(&self, phase: JobPhase) -> impl Iterator<Item = JobId> {
         self.jobs.get(&phase).into_iter().flatten().map(|(_, job)| *job)
     }
@@ -267,7 +260,7 @@ mod tests {
         owners.status(JobId(2), at(JobPhase::Running, 2), at(JobPhase::Succeeded, 9));
         let owned = owners.owned.get(&owner).unwrap();
         assert_eq!((owned.count(JobPhase::Running), owned.count(JobPhase::Succeeded)), (2, 1));
-        assert_eq!(owned.jobs_since(JobPhase::Running, Index(1)).collect::<Vec<_>>(), [JobId(3)]);
+        assert_eq!(owned.jobs(JobPhase::Running).collect::<Vec<_>>(), [JobId(1), JobId(3)]);
         assert_eq!(owned.iter().count(), 3);
         owners.job(JobId(1), Some("{}"), at(JobPhase::Running, 1));
         owners.job(JobId(2), None, at(JobPhase::Succeeded, 9));

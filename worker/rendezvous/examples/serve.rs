@@ -1,5 +1,4 @@
-//! A standalone rendezvous store for tests and benchmarks: `serve [--port N] [--shared-inits]
-//! [--world-size N]`.
+//! A standalone rendezvous store for tests and benchmarks: `serve [--port N] [--world-size N]`.
 //!
 //! It prints its port and its startup time in seconds on the first line of stdout, prints events on
 //! stderr, and serves until stdin is closed.
@@ -20,7 +19,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         match argument.as_str() {
             "--port" => port = Some(value()?.parse()?),
             "--world-size" => options.world_size = Some(value()?.parse()?),
-            "--shared-inits" => options.separate_inits = false,
             other => return Err(format!("unknown argument {other}").into()),
         }
     }

@@ -14,9 +14,6 @@ pub struct Options {
     /// before 2.4.1, or [`Options::distinct_pids`] unset); the rules are at the top of
     /// `store/inits.rs`.
     pub world_size: Option<u32>,
-    /// Whether each round of `init_process_group` gets a namespace of its own. Without it the store
-    /// behaves as upstream's, where a second round may read the addresses of the first.
-    pub separate_inits: bool,
     /// Whether an address and a process ID identify one process. Unset this if several replicas on
     /// a node run in containers that share the node's network but not its PID namespace.
     pub distinct_pids: bool,
@@ -37,7 +34,6 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             world_size: None,
-            separate_inits: true,
             distinct_pids: true,
             memory_limit: DEFAULT_MEMORY_LIMIT,
             access: None,
@@ -50,7 +46,6 @@ impl fmt::Debug for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Options")
             .field("world_size", &self.world_size)
-            .field("separate_inits", &self.separate_inits)
             .field("distinct_pids", &self.distinct_pids)
             .field("memory_limit", &self.memory_limit)
             .field("access", &self.access)

@@ -57,11 +57,7 @@ impl Server {
             epoll,
             listener: reservation.into_socket(),
             shared: Arc::clone(&shared),
-            rules: Rules {
-                separate: options.separate_inits,
-                distinct_pids: options.distinct_pids,
-                world_size: options.world_size,
-            },
+            rules: Rules { distinct_pids: options.distinct_pids, world_size: options.world_size },
             memory_limit: options.memory_limit,
             access: options.access,
         };

@@ -18,8 +18,7 @@ pub struct Stats {
     pub waiting: u64,
     /// Keys that have a value.
     pub keys: u64,
-    /// Rounds of `init_process_group` since the start; 0 without
-    /// [`Options::separate_inits`](crate::Options::separate_inits).
+    /// Rounds of `init_process_group` since the start.
     pub inits: u64,
     /// Bytes held for clients, as [`Options::memory_limit`](crate::Options::memory_limit) counts
     /// them.

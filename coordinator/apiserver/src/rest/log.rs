@@ -37,8 +37,6 @@ struct LogOptions {
     since_ns: u64,
     /// Maximum number of bytes to send.
     limit: Option<u64>,
-    /// The container name, or empty for the main container. The containers of a pod share one log.
-    container: String,
 }
 
 /// The replica whose log is read, and its node.
@@ -59,7 +57,7 @@ pub(super) async fn log(
 ) -> Result<HttpResponse, ApiStatus> {
     let query = &request.query;
     let name = &request.target.name;
-    let mut options = LogOptions::from_query(query)?;
+    let options = LogOptions::from_query(query)?;
     let tail = query.number("tailLines").map_err(bad_request)?;
     let entry = target_entry(context, request).await?;
     let uid = entry.object.uid().to_owned();
@@ -99,8 +97,6 @@ pub(super) async fn log(
         )));
     }
 
-    options.container =
-        if *container == source.main { String::new() } else { container.to_owned() };
     let generation = if query.flag("previous") {
         source.has_restarted.then(|| source.generation - 1).ok_or_else(|| {
             ApiStatus::bad_request(format!(
@@ -120,7 +116,12 @@ pub(super) async fn log(
         generation,
         follow,
         tail,
-        container: Some(options.container.clone()),
+        // The containers of a pod share one log. An empty name selects the main container.
+        container: Some(if *container == source.main {
+            String::new()
+        } else {
+            container.to_owned()
+        }),
     };
 
     let mut reader = context.calls.read_log(Some(source.node), call);
@@ -228,22 +229,11 @@ impl LogOptions {
             timestamps: query.flag("timestamps"),
             since_ns: from_seconds.or(from_time).unwrap_or(0),
             limit: query.number("limitBytes").map_err(bad_request)?,
-            container: String::new(),
         })
     }
 
-    /// Returns whether a line belongs to the requested container. The main container's `source` is
-    /// a rank number or empty.
-    fn matches_container(&self, line: &LogLine) -> bool {
-        let is_main = line.source.bytes().all(|byte| byte.is_ascii_digit());
-        match &*self.container {
-            "" => is_main,
-            name => line.source == name,
-        }
-    }
-
     fn write(&self, line: &LogLine, text: &mut Vec<u8>) {
-        if line.time_ns < self.since_ns || !self.matches_container(line) {
+        if line.time_ns < self.since_ns {
             return;
         }
         if self.timestamps {
@@ -281,18 +271,12 @@ mod tests {
         let second = 1_700_000_000_000_000_000;
         let lines = [
             line(second - 1, "early", ""),
-            line(second, "setup", "init"),
-            line(second + 5, "rank", "1"),
+            line(second, "rank", "1"),
             LogLine { partial: true, ..line(second + 6, "half ", "") },
             line(second + 7, "whole", ""),
         ];
 
-        let options = LogOptions {
-            timestamps: false,
-            since_ns: second,
-            limit: None,
-            container: String::new(),
-        };
+        let options = LogOptions { timestamps: false, since_ns: second, limit: None };
 
         let written = |options: &LogOptions| {
             let mut text = Vec::new();
@@ -302,7 +286,7 @@ mod tests {
             String::from_utf8(text).unwrap()
         };
         assert_eq!(written(&options), "rank\nhalf whole\n");
-        let dated = LogOptions { timestamps: true, container: "init".into(), ..options };
-        assert_eq!(written(&dated), "2023-11-14T22:13:20.000000000Z setup\n");
+        let dated = LogOptions { timestamps: true, ..options };
+        assert!(written(&dated).starts_with("2023-11-14T22:13:20.000000000Z rank\n"));
     }
 }

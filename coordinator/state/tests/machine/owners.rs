@@ -65,7 +65,7 @@ fn a_step_is_taken_whole_and_once() {
     world.settle();
     let owned = world.state.owned_index(&Uid("owner".into())).unwrap();
     assert_eq!((owned.count(JobPhase::Queued), owned.count(JobPhase::Running)), (0, 2));
-    assert_eq!(owned.jobs_since(JobPhase::Running, world.state.applied()).count(), 0);
+    assert_eq!(owned.jobs(JobPhase::Running).count(), 2);
 
     // The object is deleted with its events. Its dependents are left to the garbage collector.
     let body = step(&world, Step { release: true, ..Step::default() });

@@ -53,8 +53,6 @@ pub(crate) const SHARED_SPACE: SpaceId = SpaceId(0);
 /// How to tell processes apart.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
-    /// Whether rounds get separate namespaces.
-    pub(crate) separate: bool,
     /// Whether an address and a process ID identify one process.
     pub(crate) distinct_pids: bool,
     /// How many processes make a round full, if known.
@@ -155,9 +153,6 @@ impl Inits {
         access: Access,
         key: &[u8],
     ) -> SpaceId {
-        if !self.rules.separate {
-            return SHARED_SPACE;
-        }
         let class = key_class(key);
         if class == KeyClass::Shared {
             return SHARED_SPACE;

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use super::*;
 
-const RULES: Rules = Rules { separate: true, distinct_pids: true, world_size: None };
+const RULES: Rules = Rules { distinct_pids: true, world_size: None };
 
 /// A store with its clients' sessions.
 struct Fixture {

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use super::*;
 
-const RULES: Rules = Rules { separate: true, distinct_pids: true, world_size: None };
+const RULES: Rules = Rules { distinct_pids: true, world_size: None };
 
 fn process(pid: u32) -> Process {
     Process { address: Ipv4Addr::LOCALHOST.into(), pid }
@@ -234,12 +234,4 @@ fn old_rounds_are_forgotten_when_they_are_empty() {
     assert_eq!(inits.retire(), [rounds[0].0]);
     assert_eq!(inits.count(), 4);
     assert_eq!(gloo_enters(&mut inits, 100, 0).0, SpaceId(5), "numbers are not used again");
-}
-
-#[test]
-fn without_separation_all_is_shared() {
-    let mut inits = Inits::new(Rules { separate: false, ..RULES });
-    assert_eq!(gloo_enters(&mut inits, 100, 0).0, SHARED_SPACE);
-    assert_eq!(gloo_enters(&mut inits, 100, 0).0, SHARED_SPACE);
-    assert_eq!(inits.count(), 0);
 }
