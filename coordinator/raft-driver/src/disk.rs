@@ -15,7 +15,7 @@ use muster_store::{
 use thiserror::Error;
 use tracing::{error, info, warn};
 
-use crate::convert::{to_entry, to_hard_state, to_position};
+use crate::convert::{to_entry, to_hard_state};
 use crate::keys::KeyError;
 use crate::purge::Purge;
 use crate::recorder::{Recorder, rebuild};
@@ -150,7 +150,7 @@ impl Disk {
         write: &raft::Write,
         keys: Keys,
     ) -> Result<State, DiskError> {
-        let at = to_position(snapshot.meta.at);
+        let at = snapshot.meta.at;
         let bytes = self.log.snapshots().read(at)?.read_all()?;
         let mut state = snapshot::from_snapshot(Index(at.index.0), &bytes)
             .map_err(|problem| DiskError::Snapshot { at: at.index.0, problem })?;
@@ -277,10 +277,7 @@ impl Disk {
         self.snapshot_at = self.applied.index.0;
         self.purge.delay_retry();
         self.bytes_since_snapshot = 0;
-        let meta = SnapshotMeta {
-            at: to_position(raft_meta.at),
-            meta: raft_meta.membership.to_bytes().into(),
-        };
+        let meta = SnapshotMeta { at: raft_meta.at, meta: raft_meta.membership.to_bytes().into() };
         let snapshots = self.log.snapshots();
 
         let state = state.clone();

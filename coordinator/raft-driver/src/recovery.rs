@@ -23,7 +23,7 @@ use tracing::info;
 use uuid::Uuid;
 
 use crate::clock::Clock;
-use crate::convert::{from_entry, from_position, to_hard_state, to_position};
+use crate::convert::{from_entry, to_hard_state};
 use crate::disk::{Disk, DiskError, rebuild_records, start_recorder, unless_disk_full};
 use crate::keys::{Key, KeyDirectory};
 use crate::purge::Purge;
@@ -193,7 +193,7 @@ pub fn create_from_state(
     }
 
     let membership = raft::Membership::of_voters([raft::MemberId(member)]);
-    let meta = SnapshotMeta { at: to_position(at), meta: membership.to_bytes().into() };
+    let meta = SnapshotMeta { at, meta: membership.to_bytes().into() };
     let bytes: Vec<u8> = snapshot::snapshot_chunks(state).flatten().collect();
     let hard_state = raft::HardState { term: at.term, vote: None, commit: at.index };
     log.bootstrap(&meta, &bytes, to_hard_state(hard_state))?;
@@ -220,10 +220,8 @@ fn bootstrap(log: &mut LogStore, member: u64, keys: &KeyDirectory) -> Result<Rec
         1 => raft::Boot::first_start(raft::Membership::of_voters([raft::MemberId(1)])),
         _ => raft::Boot::joining(),
     };
-    let meta = SnapshotMeta {
-        at: to_position(first.snapshot.at),
-        meta: first.snapshot.membership.to_bytes().into(),
-    };
+    let meta =
+        SnapshotMeta { at: first.snapshot.at, meta: first.snapshot.membership.to_bytes().into() };
 
     // A new cluster has its key before it can accept a Secret.
     let mut changes = Vec::new();
@@ -328,13 +326,13 @@ fn boot(recovered: Recovered, state: &State) -> Result<raft::Boot, DiskError> {
     let membership = raft::Membership::from_bytes(&recovered.snapshot.meta)?;
     Ok(raft::Boot {
         hard_state: raft::HardState {
-            term: raft::Term(recovered.hard_state.term.0),
+            term: recovered.hard_state.term,
             vote: (recovered.hard_state.vote != 0)
                 .then_some(raft::MemberId(recovered.hard_state.vote)),
-            commit: raft::Index(recovered.hard_state.commit.0),
+            commit: recovered.hard_state.commit,
         },
-        base: from_position(recovered.base),
-        snapshot: raft::SnapshotMeta { at: from_position(recovered.snapshot.at), membership },
+        base: recovered.base,
+        snapshot: raft::SnapshotMeta { at: recovered.snapshot.at, membership },
         entries: recovered.entries.iter().map(from_entry).collect(),
         applied: raft::Index(state.applied().0),
     })

@@ -6,7 +6,7 @@ use muster_consensus::{EntryKind, Position};
 use muster_state::{Changes, Index, State};
 use muster_store::{Batch, ClusterId, HardState, LogStore, SnapshotMeta};
 
-use crate::convert::{from_entry, from_position};
+use crate::convert::from_entry;
 use crate::disk::DiskError;
 use crate::recovery::{Identity, Origin, is_member, load_or_create_identity, log_options};
 use crate::snapshot::{from_snapshot, snapshot_chunks};
@@ -66,7 +66,7 @@ impl StoppedMember {
 
         state.migrate();
 
-        let last = from_position(log.last());
+        let last = log.last();
         let cluster = uuid.to_string();
         let hard_state = recovered.hard_state;
         let snapshot = recovered.snapshot;

@@ -155,11 +155,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the log is unchanged, and the same call may succeed later.
-    pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::DiskFull { .. })
-    }
-
     pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { action, path: path.to_owned(), source }
     }

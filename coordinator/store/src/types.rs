@@ -1,25 +1,9 @@
-//! Entries, hard state and positions. The payload of entries is opaque to the store.
+//! Entries and hard state. The payload of entries is opaque to the store.
 
 use std::fmt;
 
 use bytes::Bytes;
-
-/// A log index. The first entry has index 1; 0 is before the log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Index(pub u64);
-
-/// A Raft term.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Term(pub u64);
-
-/// An index and the term of its entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Position {
-    /// The index of the entry.
-    pub index: Index,
-    /// The term of its entry.
-    pub term: Term,
-}
+pub use muster_consensus::{Index, Position, Term};
 
 /// One log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,39 +49,6 @@ pub struct Batch<'a> {
 /// cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct ClusterId(pub [u8; 16]);
-
-impl Index {
-    /// The index after this one.
-    #[must_use]
-    pub fn next(self) -> Self {
-        Self(self.0 + 1)
-    }
-}
-
-impl fmt::Display for Index {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl fmt::Display for Term {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl Position {
-    /// The position of an entry.
-    pub fn new(index: Index, term: Term) -> Self {
-        Self { index, term }
-    }
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of term {}", self.index, self.term)
-    }
-}
 
 impl Entry {
     /// Returns the entry's index and term.

@@ -84,13 +84,6 @@ pub(super) fn head_is_intact(head: &[u8; HEAD_BYTES], meta: &Bytes) -> bool {
     head[12..16] == hasher.finalize().to_le_bytes()
 }
 
-pub(super) fn chunk_crc(number: u64, data: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&number.to_le_bytes());
-    hasher.update(data);
-    hasher.finalize()
-}
-
 pub(super) fn end(total: u64, crc: u32) -> [u8; 20] {
     let mut bytes = [0; 20];
     bytes[8..16].copy_from_slice(&total.to_le_bytes());

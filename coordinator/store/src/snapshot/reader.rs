@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use crate::error::Error;
+use crate::files::checksum;
 use crate::types::ClusterId;
 
 use super::SnapshotMeta;
@@ -79,7 +80,7 @@ impl SnapshotReader {
         }
         let mut data = vec![0; length];
         self.read_into(&mut data)?;
-        if format::chunk_crc(self.chunks, &data) != crc {
+        if checksum(self.chunks, &data) != crc {
             return Err(self.damaged("a chunk does not match its checksum"));
         }
         self.chunks += 1;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use crate::error::Error;
-use crate::files::{disk_full, is_full, sync_dir};
+use crate::files::{checksum, disk_full, is_full, sync_dir};
 use crate::types::Position;
 
 use super::format::{self, MAX_CHUNK_BYTES, MAX_META_BYTES};
@@ -96,7 +96,7 @@ impl SnapshotWriter {
         if self.chunk.is_empty() {
             return Ok(());
         }
-        let crc = format::chunk_crc(self.chunks, &self.chunk);
+        let crc = checksum(self.chunks, &self.chunk);
         self.put(&(self.chunk.len() as u32).to_le_bytes())?;
         self.put(&crc.to_le_bytes())?;
         let chunk = std::mem::take(&mut self.chunk);

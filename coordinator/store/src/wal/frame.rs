@@ -15,6 +15,8 @@
 //! *Durable up to* is the newest batch that an fsync had covered when this one was written: if a
 //! file is damaged, it shows whether the damaged part was acknowledged.
 
+use crate::files::checksum;
+
 /// Length of a frame's head in bytes.
 pub(crate) const HEAD_BYTES: usize = 32;
 
@@ -81,13 +83,6 @@ pub(crate) fn read(bytes: &[u8], salt: u64) -> Option<Frame<'_>> {
     }
     let head = Head { number: u64_at(16), previous: u32_at(12), durable: u64_at(24) };
     Some(Frame { head, crc, payload: &frame[HEAD_BYTES..HEAD_BYTES + payload], length })
-}
-
-fn checksum(salt: u64, bytes: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&salt.to_le_bytes());
-    hasher.update(bytes);
-    hasher.finalize()
 }
 
 #[cfg(test)]

@@ -31,7 +31,6 @@ fn fill(store: &mut LogStore) -> Vec<Entry> {
         match store.append(&Batch { entries: &new, sync: true, ..Batch::default() }) {
             Ok(()) => written.extend(new),
             Err(error) => {
-                assert!(error.is_retryable(), "{error}");
                 let Error::DiskFull { dir, needed, free } = &error else { panic!("{error}") };
                 assert!(
                     dir.ends_with("wal") && *needed == SEGMENT_BYTES && free < needed,
@@ -77,7 +76,7 @@ fn on_a_full_disk(disk: &Path) {
     // A snapshot finds no room either, and leaves nothing behind.
     let mut writer = store.snapshots().begin(&meta(at(350, 1))).expect("room for a head");
     let full = (0..).find_map(|_| writer.add(&[7; 64 << 10]).err()).expect("there is an end");
-    assert!(full.is_retryable(), "{full}");
+    assert!(matches!(full, Error::DiskFull { .. }), "{full}");
     drop(writer);
     let snapshots: Vec<_> = fs::read_dir(dir.join("snapshots")).expect("a directory").collect();
     assert_eq!(snapshots.len(), 2, "{snapshots:?}");
