@@ -15,6 +15,7 @@ use muster_state::{DataPhase, DataRole, Node, PutObject, PutOwned, ServiceHealth
 use serde_json::{Value, json};
 
 pub use self::idle::{Activity, IdleNotebook, idle_notebooks};
+pub(crate) use self::status::describe_unready;
 use crate::controller::{Controller, Outcome, View};
 use crate::replica_set::{self, Replacement, ReplicaSet};
 

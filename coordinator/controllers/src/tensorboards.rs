@@ -9,11 +9,11 @@ use muster_kinds::tensorboards::{
 use muster_kinds::{Condition, rfc3339};
 use muster_model::routes::{NotebookRoute, Routing, notebook};
 use muster_model::{Millis, Namespace};
-use muster_state::ServiceHealth;
 use serde_json::json;
 
 use crate::controller::{Controller, Outcome, View};
 use crate::models::mount_job_folder;
+use crate::notebooks::describe_unready;
 use crate::replica_set::{self, Replacement, ReplicaSet, SetStatus};
 
 /// How often a Tensorboard that waits looks at things that do not wake it, such as jobs and claims.
@@ -97,25 +97,7 @@ fn describe(view: &View<'_>, replicas: &SetStatus) -> (NotebookPhase, String) {
     if replicas.updated_ready > 0 {
         return (NotebookPhase::Ready, String::new());
     }
-    if let Some(problem) =
-        replicas.invalid.clone().or_else(|| view.refused.map(ToString::to_string))
-    {
-        return (NotebookPhase::Waiting, format!("The pod cannot be created: {problem}"));
-    }
-    if let Some(failure) = &replicas.failure {
-        let cause = failure.cause.trim_end_matches('.');
-        let mut message = format!("TensorBoard has failed to start: {cause}.");
-        message.extend(failure.log.iter().map(|log| format!("\nIts last lines:\n{log}")));
-        return (NotebookPhase::Failing, message);
-    }
-
-    let replica = replicas.jobs.first().and_then(|job| view.state.service_replica(*job));
-    let waiting =
-        replicas.waiting.clone().unwrap_or_else(|| "The previous server is stopping.".into());
-    match replica.map(|replica| replica.health) {
-        Some(ServiceHealth::Starting) => (NotebookPhase::Starting, waiting),
-        _ => (NotebookPhase::Waiting, waiting),
-    }
+    describe_unready(view, replicas, "TensorBoard", None)
 }
 
 fn status(

@@ -252,7 +252,7 @@ impl EventLoop {
                         self.handle_input(input);
                     }
                 }
-                () = sleep_until(due), if due.is_some() => {}
+                () = muster_service::sleep_until(due), if due.is_some() => {}
                 _ = tick.tick() => {
                     self.core.tick();
                     self.warn_if_leaderless();
@@ -382,12 +382,5 @@ impl EventLoop {
             PeerInput::SnapshotSent(member, outcome) => self.core.snapshot_sent(member, outcome),
         }
         Ok(())
-    }
-}
-
-async fn sleep_until(at: Option<Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep_until(at).await,
-        None => std::future::pending().await,
     }
 }

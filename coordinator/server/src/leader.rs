@@ -170,10 +170,7 @@ impl Leader {
     }
 
     async fn sleep_until(&self, at: Option<Millis>) {
-        match at {
-            Some(at) => tokio::time::sleep_until(self.epoch + Duration::from_millis(at.0)).await,
-            None => std::future::pending().await,
-        }
+        muster_service::sleep_until(at.map(|at| self.epoch + Duration::from_millis(at.0))).await;
     }
 
     /// Performs a task and all of its follow-up tasks.

@@ -117,10 +117,7 @@ fn render_row(
 }
 
 pub(super) fn list(view: View<'_>) -> Value {
-    let mut experiments = view.newest_first("Experiment");
-    let matches = view.filter();
-    experiments.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
-    json!({"objects": view.rows(&experiments, |(key, object)| row(view, key, object))})
+    view.list_objects("Experiment", |key, object| row(view, key, object))
 }
 
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {

@@ -29,10 +29,7 @@ fn read(key: &ObjectKey, object: &Object) -> Result<(ModelSpec, ModelCopies)> {
 }
 
 pub(super) fn list(view: View<'_>, kind: &'static str) -> Value {
-    let mut models = view.newest_first(kind);
-    let matches = view.filter();
-    models.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
-    json!({"objects": view.rows(&models, |(key, object)| Some(row(kind, key, object)))})
+    view.list_objects(kind, |key, object| Some(row(kind, key, object)))
 }
 
 fn row(kind: &str, key: &ObjectKey, object: &Object) -> Value {

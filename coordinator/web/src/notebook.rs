@@ -98,10 +98,7 @@ fn render_row(
 }
 
 pub(super) fn list(view: View<'_>) -> Value {
-    let mut notebooks = view.newest_first("Notebook");
-    let matches = view.filter();
-    notebooks.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
-    json!({"objects": view.rows(&notebooks, |(key, object)| row(view, key, object))})
+    view.list_objects("Notebook", |key, object| row(view, key, object))
 }
 
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {

@@ -72,10 +72,7 @@ fn render_row(
 }
 
 pub(super) fn list(view: View<'_>) -> Value {
-    let mut services = view.newest_first("InferenceService");
-    let matches = view.filter();
-    services.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
-    json!({"objects": view.rows(&services, |(key, object)| row(view, key, object))})
+    view.list_objects("InferenceService", |key, object| row(view, key, object))
 }
 
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {

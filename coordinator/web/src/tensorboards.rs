@@ -36,10 +36,7 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
 }
 
 pub(super) fn list(view: View<'_>) -> Value {
-    let mut boards = view.newest_first(KIND);
-    let matches = view.filter();
-    boards.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
-    json!({"objects": view.rows(&boards, |(key, object)| row(view, key, object))})
+    view.list_objects(KIND, |key, object| row(view, key, object))
 }
 
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {

@@ -107,6 +107,18 @@ impl<'v> View<'v> {
         objects
     }
 
+    /// Lists the objects of a kind whose name or namespace matches the filter, newest first.
+    pub(super) fn list_objects(
+        self,
+        kind: &'static str,
+        row: impl Fn(&ObjectKey, &Object) -> Option<Value>,
+    ) -> Value {
+        let mut objects = self.newest_first(kind);
+        let matches = self.filter();
+        objects.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
+        json!({"objects": self.rows(&objects, |(key, object)| row(key, object))})
+    }
+
     /// Returns the key of the object of a kind with this uid, if the user may read it.
     pub(super) fn find(self, kind: &str, uid: &str) -> Option<&'v ObjectKey> {
         let key = self.state.object_by_uid(&Uid(uid.to_owned()))?;

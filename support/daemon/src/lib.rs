@@ -11,6 +11,7 @@ mod runtime;
 mod signals;
 mod supervisor;
 mod telemetry;
+mod time;
 mod traces;
 
 pub use backoff::Backoff;
@@ -21,3 +22,4 @@ pub use runtime::{block_on, current_thread_runtime};
 pub use signals::Signals;
 pub use supervisor::{OnEnd, OnStop, Stopped, Supervisor, TaskKind, Tasks};
 pub use telemetry::{LogFormat, Telemetry, init as init_telemetry};
+pub use time::sleep_until;

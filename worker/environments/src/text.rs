@@ -6,13 +6,9 @@ use std::io;
 /// Decodes UTF-8, or UTF-16 with a byte order mark. Removes the mark and converts all line endings
 /// to `\n`.
 pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, []) = bytes.as_chunks() else { return None };
-        char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok()
-    };
     let text = match bytes[..] {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        [0xff, 0xfe, ..] => String::from_utf16le(&bytes).ok(),
+        [0xfe, 0xff, ..] => String::from_utf16be(&bytes).ok(),
         _ => String::from_utf8(bytes).ok(),
     };
     let text =

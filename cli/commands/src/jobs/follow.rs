@@ -185,7 +185,7 @@ impl Follower {
                     Ok(Some(event)) => self.warn(event).await.map_err(WatchError::Failure)?,
                     _ => warnings = None,
                 },
-                () = sleep_until_deadline(self.next_update) => self.show().await,
+                () = muster_service::sleep_until(self.next_update) => self.show().await,
                 () = self.interrupts.next() => {
                     if self.interrupted {
                         return Ok(Ended::Interrupted);
@@ -471,14 +471,6 @@ fn restart_reason(job: &[u8]) -> Result<Option<String>, Failure> {
 fn allocation_end(job: &[u8]) -> Result<Option<AllocationEnd>, Failure> {
     let job: Value = decode(job)?;
     Ok(job.generation().and_then(|generation| AllocationEnd::of(&job, generation)))
-}
-
-/// Sleeps until a deadline, or forever if there is none.
-async fn sleep_until_deadline(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => tokio::time::sleep_until(deadline).await,
-        None => std::future::pending().await,
-    }
 }
 
 /// Returns the next chunk; waits forever if there is no log stream.

@@ -97,6 +97,16 @@ fn describe(view: &View<'_>, replicas: &SetStatus, pod: &NotebookPod) -> (Notebo
     if replicas.ready > 0 {
         return (NotebookPhase::Ready, String::new());
     }
+    describe_unready(view, replicas, "The server", Some(pod))
+}
+
+/// Returns the phase of a server that is not ready, and why. Messages call it `server`.
+pub(crate) fn describe_unready(
+    view: &View<'_>,
+    replicas: &SetStatus,
+    server: &str,
+    pod: Option<&NotebookPod>,
+) -> (NotebookPhase, String) {
     if let Some(problem) =
         replicas.invalid.clone().or_else(|| view.refused.map(ToString::to_string))
     {
@@ -104,8 +114,8 @@ fn describe(view: &View<'_>, replicas: &SetStatus, pod: &NotebookPod) -> (Notebo
     }
     if let Some(failure) = &replicas.failure {
         let mut message =
-            format!("The server has failed to start: {}.", failure.cause.trim_end_matches('.'));
-        message.extend(pod.requirement.iter().map(|requirement| format!(" {requirement}")));
+            format!("{server} has failed to start: {}.", failure.cause.trim_end_matches('.'));
+        message.extend(pod.and_then(|pod| pod.requirement.as_ref()).map(|text| format!(" {text}")));
         message.extend(failure.log.iter().map(|log| format!("\nIts last lines:\n{log}")));
         return (NotebookPhase::Failing, message);
     }
@@ -114,7 +124,10 @@ fn describe(view: &View<'_>, replicas: &SetStatus, pod: &NotebookPod) -> (Notebo
         replicas.waiting.clone().unwrap_or_else(|| "The previous server is stopping.".into());
     match replica.map(|replica| replica.health) {
         Some(ServiceHealth::Starting) => (NotebookPhase::Starting, waiting),
-        _ => (NotebookPhase::Waiting, missing_claim(view, pod).unwrap_or(waiting)),
+        _ => (
+            NotebookPhase::Waiting,
+            pod.and_then(|pod| missing_claim(view, pod)).unwrap_or(waiting),
+        ),
     }
 }
 

@@ -190,7 +190,7 @@ impl Logs {
                     let broken = broken.map(|sent| LogState::Broken(sent, retry_at));
                     self.states.insert(key, broken.unwrap_or(LogState::Done));
                 }
-                () = sleep_until(next_retry) => {}
+                () = muster_service::sleep_until(next_retry) => {}
                 () = self.chunks.closed() => return Err(Status::cancelled("the reader is gone")),
             }
         }
@@ -246,14 +246,6 @@ impl Logs {
             let _ = ends.send(LogEnd { key, broken }).await;
             Ok::<(), Infallible>(())
         });
-    }
-}
-
-/// Sleeps until `deadline`, or forever if there is none.
-async fn sleep_until(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => tokio::time::sleep_until(deadline).await,
-        None => std::future::pending().await,
     }
 }
 

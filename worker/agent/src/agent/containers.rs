@@ -82,26 +82,18 @@ impl Containers {
         is_unmapped: bool,
     ) -> Result<RunFrom, ImageError> {
         let options = PodOptions::new(request.annotations);
-        let invalid = |error: InvalidAnnotation| ImageError {
-            reason: error.to_string(),
-            permanent: true,
-            cause: None,
-        };
+        let invalid = |error: InvalidAnnotation| ImageError::permanent(error.to_string());
         let own = options.runtime().map_err(invalid)?;
 
         let is_needed = is_unmapped && options.requires_image().map_err(invalid)?;
         Ok(match own.unwrap_or(self.runtime) {
             RuntimeChoice::Process if is_needed => {
-                return Err(ImageError {
-                    reason: format!(
-                        "image {} is not available: no rule of the image map matches it, and only \
+                return Err(ImageError::permanent(format!(
+                    "image {} is not available: no rule of the image map matches it, and only \
                          processes run here; add a rule, or let containers run (--runtime auto, or \
                          the annotation {RUNTIME})",
-                        request.image
-                    ),
-                    permanent: true,
-                    cause: None,
-                });
+                    request.image
+                )));
             }
             RuntimeChoice::Auto if is_needed => RunFrom::Image,
             RuntimeChoice::Process => RunFrom::Environment,
@@ -155,21 +147,17 @@ impl Containers {
                     request.image,
                     how_to_allow_mounts()
                 );
-                return Err(ImageError { reason, permanent: true, cause: None });
+                return Err(ImageError::permanent(reason));
             }
             let tried: Vec<String> =
                 self.sockets.iter().map(|socket| socket.display().to_string()).collect();
-            return Err(ImageError {
-                reason: format!(
-                    "image {} is to run in a container, and no engine listens on this node; \
+            return Err(ImageError::permanent(format!(
+                "image {} is to run in a container, and no engine listens on this node; \
                      install Podman and start it with systemctl enable --now podman.socket, or \
                      name the socket of an engine with --engine (looked at {})",
-                    request.image,
-                    tried.join(", ")
-                ),
-                permanent: true,
-                cause: None,
-            });
+                request.image,
+                tried.join(", ")
+            )));
         };
 
         let found = muster_service::block_on(async {
@@ -222,15 +210,13 @@ impl Containers {
         is_needed: bool,
         progress: &mut dyn FnMut(String),
     ) -> Result<Option<ExecutionEnvironment>, ImageError> {
-        let puller = self.puller.as_ref().ok_or_else(|| ImageError {
-            reason: format!(
+        let puller = self.puller.as_ref().ok_or_else(|| {
+            ImageError::permanent(format!(
                 "image {} cannot be served on this node: an engine would leave its ports open to \
                  everybody, and the agent may not mount images itself; {}",
                 request.image,
                 how_to_allow_mounts()
-            ),
-            permanent: true,
-            cause: None,
+            ))
         })?;
 
         let socket =

@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::caches::NodeCaches;
 use super::containers::{Containers, RunFrom};
-use super::sent_folders::SentFolders;
+use super::sent_folders::{self, SentFolders};
 use super::step_inputs::StepInputs;
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Images, Source};
 
@@ -116,6 +116,16 @@ impl MappedImages {
     pub fn with_containers(self, containers: Containers) -> Self {
         Self { containers, ..self }
     }
+
+    fn sent_folders(&self) -> Result<&SentFolders, ImageError> {
+        self.folders.as_ref().ok_or_else(|| ImageError::permanent("this agent has no cluster"))
+    }
+}
+
+impl From<sent_folders::Error> for ImageError {
+    fn from(error: sent_folders::Error) -> Self {
+        Self { reason: error.to_string(), permanent: error.is_permanent(), cause: None }
+    }
 }
 
 impl Images for MappedImages {
@@ -145,20 +155,7 @@ impl Images for MappedImages {
         previous: Option<&str>,
         target: &Path,
     ) -> Result<(), ImageError> {
-        match &self.folders {
-            Some(folders) => {
-                folders.materialize(spec, folder, previous, target).map_err(|error| ImageError {
-                    reason: error.to_string(),
-                    permanent: error.is_permanent(),
-                    cause: None,
-                })
-            }
-            None => Err(ImageError {
-                reason: "this agent has no cluster".into(),
-                permanent: true,
-                cause: None,
-            }),
-        }
+        Ok(self.sent_folders()?.materialize(spec, folder, previous, target)?)
     }
 
     fn with_folder(
@@ -168,11 +165,7 @@ impl Images for MappedImages {
         work: &mut dyn FnMut(&muster_folders::Store, muster_folders::Digest),
     ) -> Result<(), ImageError> {
         let Some(folders) = &self.folders else { return Ok(()) };
-        folders.with_folder(spec, folder, work).map_err(|error| ImageError {
-            reason: error.to_string(),
-            permanent: error.is_permanent(),
-            cause: None,
-        })
+        Ok(folders.with_folder(spec, folder, work)?)
     }
 
     fn folder_store(&self) -> Option<muster_folders::Store> {
@@ -197,18 +190,7 @@ impl Images for MappedImages {
         spec: &LaunchSpec,
         archive: &mut std::fs::File,
     ) -> Result<(), ImageError> {
-        match &self.folders {
-            Some(folders) => folders.fetch_parent(spec, archive).map_err(|error| ImageError {
-                reason: error.to_string(),
-                permanent: error.is_permanent(),
-                cause: None,
-            }),
-            None => Err(ImageError {
-                reason: "this agent has no cluster".into(),
-                permanent: true,
-                cause: None,
-            }),
-        }
+        Ok(self.sent_folders()?.fetch_parent(spec, archive)?)
     }
 
     fn environment_for(
@@ -261,16 +243,17 @@ impl MappedImages {
     ) -> Result<ExecutionEnvironment, ImageError> {
         let ImageRequest { image, annotations, directory, .. } = *request;
         let origin = PodOptions::new(annotations).origin();
-        let permanent = |reason: String| ImageError { reason, permanent: true, cause: None };
         let read = || EnvironmentRequest::from_annotations(annotations, directory.map(Path::new));
         let options = PodOptions::new(annotations);
 
         // A list of packages may name files.
         let has_packages = options.packages().or(options.process_packages()).is_some();
         let wishes = if has_packages { request.access_files(read)? } else { read() };
-        let wishes = wishes.map_err(|error| permanent(error.describe(origin)))?;
-        let resolved =
-            self.map.resolve(image, &wishes).map_err(|error| permanent(error.describe(origin)))?;
+        let wishes = wishes.map_err(|error| ImageError::permanent(error.describe(origin)))?;
+        let resolved = self
+            .map
+            .resolve(image, &wishes)
+            .map_err(|error| ImageError::permanent(error.describe(origin)))?;
         let mut warning = resolved.warning;
         let mut selected = self.containers.select_source(request, warning.is_some())?;
 

@@ -169,10 +169,6 @@ impl Images for NoImages {
         _image: &ImageRequest<'_>,
         _progress: &mut dyn FnMut(String),
     ) -> Result<ExecutionEnvironment, ImageError> {
-        Err(ImageError {
-            reason: "this node only serves files".into(),
-            permanent: true,
-            cause: None,
-        })
+        Err(ImageError::permanent("this node only serves files"))
     }
 }

@@ -160,13 +160,11 @@ impl ImagePuller {
                 .then_some(StartFailure::LoginRefused),
         })?;
 
-        found.map(Some).ok_or_else(|| ImageError {
-            reason: format!(
+        found.map(Some).ok_or_else(|| {
+            ImageError::permanent(format!(
                 "image {} is not on this node, and its imagePullPolicy is Never",
                 request.image
-            ),
-            permanent: true,
-            cause: None,
+            ))
         })
     }
 
@@ -249,10 +247,11 @@ impl ImagePuller {
         export: impl FnOnce(&mut File) -> Result<(), Failure>,
         progress: &mut dyn FnMut(String),
     ) -> Result<ExecutionEnvironment, ImageError> {
-        let failed = |error: &dyn std::fmt::Display| ImageError {
-            reason: format!("image {} cannot be copied from the engine: {error}", request.image),
-            permanent: false,
-            cause: None,
+        let failed = |error: &dyn std::fmt::Display| {
+            ImageError::transient(format!(
+                "image {} cannot be copied from the engine: {error}",
+                request.image
+            ))
         };
         let store = Store::open(&self.root).map_err(|error| failed(&error))?;
         // The path only names the image in the store.

@@ -50,11 +50,7 @@ pub trait Images: Send + Sync + 'static {
         _previous: Option<&str>,
         _target: &Path,
     ) -> Result<(), ImageError> {
-        Err(ImageError {
-            reason: "this agent cannot fetch folders".into(),
-            permanent: true,
-            cause: None,
-        })
+        Err(ImageError::permanent("this agent cannot fetch folders"))
     }
 
     /// Fetches the folder that was sent with a replica's job, and calls `work` while all of it is
@@ -97,11 +93,7 @@ pub trait Images: Send + Sync + 'static {
         _spec: &LaunchSpec,
         _archive: &mut std::fs::File,
     ) -> Result<(), ImageError> {
-        Err(ImageError {
-            reason: "this agent cannot fetch folders".into(),
-            permanent: true,
-            cause: None,
-        })
+        Err(ImageError::permanent("this agent cannot fetch folders"))
     }
 
     /// Returns the node's copy of a data set for a replica. Blocks.
@@ -189,10 +181,8 @@ impl<'a> ImageRequest<'a> {
         &self,
         work: impl FnOnce() -> T + Send,
     ) -> Result<T, ImageError> {
-        muster_privileges::access_files(self.rights, work).map_err(|error| ImageError {
-            reason: format!("cannot open files as the job's account: {error}"),
-            permanent: false,
-            cause: None,
+        muster_privileges::access_files(self.rights, work).map_err(|error| {
+            ImageError::transient(format!("cannot open files as the job's account: {error}"))
         })
     }
 
@@ -274,6 +264,18 @@ pub struct ImageError {
     pub permanent: bool,
     /// The cause as data, if it is one that the coordinator acts on.
     pub cause: Option<StartFailure>,
+}
+
+impl ImageError {
+    /// An error that a retry would repeat.
+    pub(crate) fn permanent(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), permanent: true, cause: None }
+    }
+
+    /// An error that a retry may overcome.
+    pub(crate) fn transient(reason: impl Into<String>) -> Self {
+        Self { permanent: false, ..Self::permanent(reason) }
+    }
 }
 
 impl Source {

@@ -20,6 +20,7 @@ use crate::connect::unauthenticated;
 use crate::exit::Failure;
 use crate::jobs::suspension;
 use crate::json::decode;
+use crate::slurm::messages;
 use crate::target::Target;
 
 /// The hidden subcommand of the reader.
@@ -54,14 +55,7 @@ impl Request {
 
 /// Sends the reply of a reader.
 pub fn reply(value: &impl Serialize) -> Result<(), Failure> {
-    Ok(write_line(&mut io::stdout(), value)?)
-}
-
-fn write_line(output: &mut impl io::Write, value: &impl Serialize) -> io::Result<()> {
-    let mut line = serde_json::to_vec(value)?;
-    line.push(b'\n');
-    output.write_all(&line)?;
-    output.flush()
+    Ok(messages::send(io::stdout(), value)?)
 }
 
 /// Creates a temporary directory that only the user can enter. The caller removes it.
@@ -116,7 +110,7 @@ impl Reader {
 
         let mut line = String::new();
         if let Child { stdin: Some(input), stdout: Some(output), .. } = &mut reader.0 {
-            write_line(input, request)?;
+            messages::send(input, request)?;
             BufReader::new(output).read_line(&mut line)?;
         }
         if line.is_empty() {
