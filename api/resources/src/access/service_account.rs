@@ -3,7 +3,7 @@
 use muster_apimachinery::{ResourceInfo, Subresource, Verb};
 
 use crate::resource::{Definition, Properties};
-use crate::schema::Type::{Any, Flag, List as Obj};
+use crate::schema::Type::{Any, Flag, List, Object as Obj};
 use crate::schema::{Field, core::LOCAL_REF, descriptive, ignored_unless, ignored_with_advice};
 
 pub(crate) struct ServiceAccount;

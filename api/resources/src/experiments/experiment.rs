@@ -24,7 +24,6 @@ use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Definition, InvalidName, Properties};
-use crate::schema::Object;
 use crate::status::status_cell;
 
 /// The group and the version of experiments, trials and suggestions.

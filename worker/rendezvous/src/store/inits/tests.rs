@@ -132,7 +132,7 @@ fn a_process_may_start_more_ranks_than_the_world_is_said_to_have() {
 #[test]
 fn ranks_that_read_first_are_counted_where_process_ids_repeat() {
     for pid in [None, Some(1)] {
-        let rules = Rules { distinct_pids: false, world_size: Some(4), ..RULES };
+        let rules = Rules { distinct_pids: false, world_size: Some(4) };
         let mut inits = Inits::new(rules);
         for call in 1..4u32 {
             for i in 0..4 {
