@@ -4,8 +4,8 @@
 //! can rewrite a version, choose a number, or remove what a service uses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
+use derive_more::Display;
 use muster_apimachinery::{Column, ResourceInfo, Verb};
 use muster_model::is_dns1035_label;
 use serde::{Deserialize, Serialize};
@@ -24,11 +24,13 @@ pub const DATA_SETS: &str = "datasets.muster.dev";
 pub const KEPT_COPIES: usize = 2;
 
 /// What has versions. It is serialized as the kind of its objects, and displayed as a noun.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display)]
 pub enum Catalog {
     #[serde(rename = "Model")]
+    #[display("model")]
     Models,
     #[serde(rename = "DataSet")]
+    #[display("data set")]
     DataSets,
 }
 
@@ -64,15 +66,6 @@ impl Catalog {
                  shows data sets"
             }
         }
-    }
-}
-
-impl fmt::Display for Catalog {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Models => "model",
-            Self::DataSets => "data set",
-        })
     }
 }
 

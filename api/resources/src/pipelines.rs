@@ -12,8 +12,8 @@ pub(crate) mod schema;
 pub(crate) mod step_result;
 
 use std::collections::BTreeMap;
-use std::fmt;
 
+use derive_more::Display;
 use muster_apimachinery::parse_time;
 use muster_model::Timestamp;
 use muster_pipelines::{Macros, Schedule, ScheduleError};
@@ -189,8 +189,9 @@ fn is_zero(value: &u32) -> bool {
 }
 
 /// The state of a run, which is also the object's phase.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Display)]
 #[serde(rename_all = "UPPERCASE")]
+#[display("{}", self.as_str())]
 pub enum RunState {
     /// The run has not entered any state. Clients see it as pending.
     #[default]
@@ -244,12 +245,6 @@ impl RunState {
     /// Whether the run has ended without success.
     pub fn can_retry(self) -> bool {
         matches!(self, Self::Failed | Self::Canceled)
-    }
-}
-
-impl fmt::Display for RunState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
     }
 }
 

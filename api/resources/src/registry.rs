@@ -9,7 +9,6 @@ pub(crate) mod scheduling;
 pub(crate) mod show;
 pub(crate) mod unknown_kind;
 
-use std::fmt;
 use std::sync::LazyLock;
 
 use muster_apimachinery::{Column, ResourceInfo, Verb, message_schemas};
@@ -34,14 +33,9 @@ static COLLECTIONS: LazyLock<Vec<usize>> = LazyLock::new(|| {
 });
 
 /// A registered resource. Cheap to copy and to compare.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(derive_more::Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[debug("{}/{}", self.info().api_version(), self.info().plural)]
 pub struct Resource(usize);
-
-impl fmt::Debug for Resource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.info().api_version(), self.info().plural)
-    }
-}
 
 impl Resource {
     /// Returns all registered resources.

@@ -2,12 +2,13 @@
 
 use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::names::Namespace;
 
 /// A token's id: `join-<id>` or `user-<name>`. It is not secret.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct TokenId(pub String);
 
@@ -23,14 +24,11 @@ impl TokenId {
     }
 }
 
-impl fmt::Display for TokenId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 /// A role. Each one includes those before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[display("{}", self.name())]
 pub enum AccessRole {
     /// Read everything but Secrets.
     Viewer,
@@ -53,12 +51,6 @@ impl AccessRole {
     /// The role with this name.
     pub fn named(name: &str) -> Option<Self> {
         [Self::Viewer, Self::Editor, Self::Admin].into_iter().find(|role| role.name() == name)
-    }
-}
-
-impl fmt::Display for AccessRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 
@@ -94,21 +86,16 @@ impl fmt::Display for Grant {
 }
 
 /// The role of a machine that joins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
 pub enum JoinRole {
     /// An agent.
+    #[display("agent")]
     Agent,
     /// A member of the coordinator. It receives the key of the cluster's authority.
+    #[display("member")]
     Member,
-}
-
-impl fmt::Display for JoinRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Agent => "agent",
-            Self::Member => "member",
-        })
-    }
 }
 
 /// Why a token is refused.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::container::{EnvSource, PodSpec, Projection, VolumeSource};
@@ -17,7 +18,7 @@ use crate::names::Namespace;
 pub const LOGIN_KEYS: [&str; 2] = [".dockerconfigjson", ".dockercfg"];
 
 /// The kind of an object that a pod refers to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 pub enum SourceKind {
     /// A ConfigMap.
     ConfigMap,
@@ -28,7 +29,8 @@ pub enum SourceKind {
 }
 
 /// An object that a pod refers to, in the namespace of the job.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display("{kind} {name}")]
 pub struct SourceRef {
     pub kind: SourceKind,
     pub name: String,
@@ -47,11 +49,13 @@ pub struct Reference {
 
 /// The value of an entry, encoded as it was sent. It may be secret, so `Debug` shows only its
 /// length.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Datum {
     /// A text.
+    #[debug("Text({} bytes)", _0.len())]
     Text(String),
     /// Bytes in base64.
+    #[debug("Base64({} bytes)", _0.len())]
     Base64(String),
 }
 
@@ -114,16 +118,6 @@ impl SourceKind {
     }
 }
 
-impl fmt::Display for SourceKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::ConfigMap => "ConfigMap",
-            Self::Secret => "Secret",
-            Self::PersistentVolumeClaim => "PersistentVolumeClaim",
-        })
-    }
-}
-
 impl SourceRef {
     /// The object's name in the state.
     pub fn key(&self, namespace: &Namespace) -> ObjectKey {
@@ -131,21 +125,6 @@ impl SourceRef {
             resource: self.kind.resource().to_owned(),
             namespace: namespace.to_string(),
             name: self.name.clone(),
-        }
-    }
-}
-
-impl fmt::Display for SourceRef {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind, self.name)
-    }
-}
-
-impl fmt::Debug for Datum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Text(text) => write!(f, "Text({} bytes)", text.len()),
-            Self::Base64(text) => write!(f, "Base64({} bytes)", text.len()),
         }
     }
 }

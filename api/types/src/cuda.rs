@@ -2,12 +2,12 @@
 //!
 //! A driver runs every program for its own major version of CUDA, and for older ones.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// The newest version of CUDA that a driver supports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("{major}.{minor}")]
 pub struct CudaVersion {
     pub major: u32,
     pub minor: u32,
@@ -26,12 +26,6 @@ impl CudaVersion {
             (Self::MAJOR_LABEL.to_owned(), self.major.to_string()),
             (Self::MINOR_LABEL.to_owned(), self.minor.to_string()),
         ]
-    }
-}
-
-impl fmt::Display for CudaVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.major, self.minor)
     }
 }
 

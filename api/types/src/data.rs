@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::annotations::PER_NODE;
@@ -19,7 +20,8 @@ pub const ARTIFACT_CLAIM: &str = "pipeline-artifacts";
 pub const KEPT_DATA_SETS: &str = "kept-data-sets";
 
 /// A kind of data on a node. The numbers are part of stored keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("{}", self.as_str())]
 pub enum DataKind {
     Claim = 0,
     /// The home directory of a namespace's account.
@@ -83,12 +85,6 @@ impl DataKind {
     /// Whether such data is below the agent's `--claims-dir`, which nodes may share.
     pub fn is_in_claims_dir(self) -> bool {
         matches!(self, Self::Claim | Self::Artifacts)
-    }
-}
-
-impl fmt::Display for DataKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

@@ -1,8 +1,8 @@
 //! A signal that is sent to the program before its job's deadline, like Slurm's `--signal`.
 
-use std::fmt;
 use std::str::FromStr;
 
+use derive_more::Display;
 use thiserror::Error;
 
 use crate::exit::ExitStatus;
@@ -16,7 +16,8 @@ const SIGNALS: [(&str, u8); 7] =
     [("USR1", 10), ("USR2", 12), ("TERM", 15), ("INT", 2), ("HUP", 1), ("QUIT", 3), ("CONT", 18)];
 
 /// A signal, and how long before the deadline it is sent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
+#[display("{}@{}", self.name, self.before.0 / 1000)]
 pub struct EarlySignal {
     /// Its name, without `SIG`.
     pub name: &'static str,
@@ -72,12 +73,6 @@ impl FromStr for EarlySignal {
             None => DEFAULT_LEAD_SECONDS,
         };
         Ok(Self { name: known, before: Millis::from_secs(seconds) })
-    }
-}
-
-impl fmt::Display for EarlySignal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.name, self.before.0 / 1000)
     }
 }
 

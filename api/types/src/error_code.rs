@@ -1,12 +1,13 @@
 //! Stable error codes. Each has a page in `docs/reference/errors`, which `muster explain` prints.
 
-use std::fmt;
+use derive_more::Display;
 
 /// A stable error code, written as `M1004`.
 ///
 /// It is a number and not an enum, so that a client can pass on a code that only a newer
 /// coordinator knows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("M{_0:04}")]
 pub struct ErrorCode(u16);
 
 macro_rules! error_codes {
@@ -127,12 +128,6 @@ impl ErrorCode {
         let digits = text.strip_prefix('M')?;
         let is_code = digits.len() == 4 && digits.bytes().all(|digit| digit.is_ascii_digit());
         if is_code { digits.parse().ok().map(Self) } else { None }
-    }
-}
-
-impl fmt::Display for ErrorCode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "M{:04}", self.0)
     }
 }
 

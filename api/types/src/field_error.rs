@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// The path of a field in a manifest, such as `spec.pytorchReplicaSpecs.Master.replicas`.
@@ -94,7 +95,8 @@ pub enum Problem {
 }
 
 /// An error in a field.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{}: {}", self.path, self.description())]
 pub struct FieldError {
     /// The field.
     pub path: FieldPath,
@@ -116,12 +118,6 @@ impl FieldError {
             "" => self.problem.to_string(),
             advice => format!("{}: {advice}", self.problem),
         }
-    }
-}
-
-impl fmt::Display for FieldError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path, self.description())
     }
 }
 

@@ -1,7 +1,6 @@
 //! Findings: what the observation of a training has shown to be wrong with it.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Generation, Rank};
@@ -11,7 +10,8 @@ const MAX_EVIDENCE_ROWS: usize = 8;
 const MAX_TEXT_CHARS: usize = 500;
 
 /// The kind of a finding. Its name is the reason of its event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display("{}", self.as_str())]
 pub enum FindingKind {
     Deadlock,
     RankStopped,
@@ -99,12 +99,6 @@ impl FindingKind {
     }
 }
 
-impl fmt::Display for FindingKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
 /// A problem of a training, with its evidence. It holds no values of the program's variables.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
@@ -159,8 +153,10 @@ pub enum FindingPhase {
 }
 
 /// A finding of a job, as the APIs show it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "camelCase")]
+// The title, and the details indented below it.
+#[display("{}\n  {}", self.title(), self.details().join("\n  "))]
 pub struct JobFinding {
     #[serde(flatten)]
     pub finding: Finding,
@@ -194,13 +190,6 @@ impl JobFinding {
             None => format!("{:ranks$}   {}", row.ranks, row.fact),
         });
         rows.chain([advice.clone()]).collect()
-    }
-}
-
-/// The title, and the details indented below it.
-impl fmt::Display for JobFinding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}\n  {}", self.title(), self.details().join("\n  "))
     }
 }
 

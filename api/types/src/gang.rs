@@ -1,7 +1,6 @@
 //! A gang: replicas that are placed together, start together and restart together.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::container::PodSpec;
@@ -27,7 +26,7 @@ pub const COORDINATOR_VARIABLE: &str = "COORDINATOR_ADDRESS";
 pub const JAX_COORDINATOR_VARIABLE: &str = "JAX_COORDINATOR_ADDRESS";
 
 /// A replica type's name in its canonical case, such as `Master`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct RoleName(pub String);
 
@@ -35,12 +34,6 @@ impl RoleName {
     /// The name as it appears in replica names and labels.
     pub fn lower(&self) -> String {
         self.0.to_ascii_lowercase()
-    }
-}
-
-impl fmt::Display for RoleName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -32,19 +32,14 @@ pub struct Watcher {
 }
 
 /// How a shim reaches a watcher and authenticates to it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+// Omits the key.
+#[debug("{socket}")]
 pub struct WatchAddress {
     /// The IP:PORT to which the shim connects.
     pub socket: String,
     /// The watcher's secret, with which the shim signs its request.
     pub key: String,
-}
-
-/// Omits the key.
-impl std::fmt::Debug for WatchAddress {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.socket)
-    }
 }
 
 /// What a replica needs to restrict its gang's rendezvous store to the gang.

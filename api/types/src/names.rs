@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -169,7 +170,7 @@ impl Namespace {
 }
 
 /// The kind of a job, such as `PyTorchJob`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct JobKind(pub String);
 
@@ -178,14 +179,9 @@ impl JobKind {
     pub const RAY: &str = "RayJob";
 }
 
-impl fmt::Display for JobKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 /// Identifies a job: its kind, namespace and name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
+#[display("{kind} {namespace}/{name}")]
 pub struct JobKey {
     /// The namespace; first, so that keys are ordered by namespace.
     pub namespace: Namespace,
@@ -197,12 +193,6 @@ impl JobKey {
     /// Whether a later run has taken the name of the job that is stored under this key.
     pub fn is_earlier_run(&self) -> bool {
         self.name.run().is_some()
-    }
-}
-
-impl fmt::Display for JobKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}/{}", self.kind, self.namespace, self.name)
     }
 }
 

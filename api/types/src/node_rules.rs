@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::annotations::{HOST_NAME, OWNER_ONLY, SPARE};
@@ -139,7 +140,8 @@ pub enum Obstacle {
 }
 
 /// How many nodes cannot be used for one reason.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{nodes} {reason}")]
 pub struct Excluded {
     /// The number of nodes.
     pub nodes: u32,
@@ -283,12 +285,6 @@ impl fmt::Display for Obstacle {
                  with --allow-other-users)",
             ),
         }
-    }
-}
-
-impl fmt::Display for Excluded {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.nodes, self.reason)
     }
 }
 

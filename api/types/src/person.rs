@@ -1,7 +1,6 @@
 //! People: their ids, names, groups and kinds of credentials.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use unicode_normalization::UnicodeNormalization as _;
@@ -20,18 +19,14 @@ const NAME_PUNCTUATION: &str = "._-@+'#";
 const SYSTEM_PREFIX: &str = "system:";
 
 /// Identifies a person. It is never reused, not even after a restore.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
 #[serde(transparent)]
 pub struct PersonId(pub u64);
 
-impl fmt::Display for PersonId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
 /// A valid name of a person. Role bindings match it exactly, as in Kubernetes.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct PersonName(String);
 
@@ -117,12 +112,6 @@ fn is_name_character(c: char) -> bool {
     }
     // The profile allows the joiners, which are invisible.
     c.identifier_allowed() && !matches!(c, '\u{200c}' | '\u{200d}')
-}
-
-impl fmt::Display for PersonName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
 }
 
 /// Checks that people can be members of a group with this name. Providers use names such as

@@ -1,8 +1,7 @@
 //! The phases of jobs, gangs and replicas, and their transitions. `can_become` implements the
 //! diagrams; an invariant of the replicated state checks every change against it.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Exit;
@@ -20,7 +19,8 @@ use crate::time::Timestamp;
 /// ```
 ///
 /// A job leaves a final phase only if a user reopens it, which makes it `Suspended`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[display("{}", self.as_str())]
 pub enum JobPhase {
     /// Suspended by `runPolicy.suspend`.
     Suspended,
@@ -86,12 +86,6 @@ impl JobPhase {
             Self::Succeeded => "Succeeded",
             Self::Failed => "Failed",
         }
-    }
-}
-
-impl fmt::Display for JobPhase {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
     }
 }
 

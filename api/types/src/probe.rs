@@ -1,7 +1,6 @@
 //! Probes, with the fields of `core/v1` Probe and its defaults filled in.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::time::Millis;
@@ -21,13 +20,16 @@ pub struct Probes {
 }
 
 /// The type of a probe.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 pub enum ProbeKind {
     /// `startupProbe`.
+    #[display("startup")]
     Startup,
     /// `readinessProbe`.
+    #[display("readiness")]
     Readiness,
     /// `livenessProbe`.
+    #[display("liveness")]
     Liveness,
 }
 
@@ -97,15 +99,5 @@ impl Probes {
             ProbeKind::Readiness => self.readiness.as_ref(),
             ProbeKind::Liveness => self.liveness.as_ref(),
         }
-    }
-}
-
-impl fmt::Display for ProbeKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Startup => "startup",
-            Self::Readiness => "readiness",
-            Self::Liveness => "liveness",
-        })
     }
 }

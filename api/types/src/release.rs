@@ -1,11 +1,11 @@
 //! The releases that may work together in a running cluster.
 
-use std::fmt;
-
+use derive_more::Display;
 use thiserror::Error;
 
 /// A minor version of Muster, such as `0.8`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("{major}.{minor}")]
 pub struct Release {
     /// The major version.
     pub major: u32,
@@ -34,12 +34,6 @@ impl Release {
             return Err(OutdatedPeer { part, version: version.to_owned() });
         }
         Ok(())
-    }
-}
-
-impl fmt::Display for Release {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.major, self.minor)
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::quantity::Quantity;
@@ -16,7 +17,7 @@ pub const WHOLE_GPU: u16 = 1000;
 pub(crate) const MIG_PREFIX: &str = "nvidia.com/mig-";
 
 /// The name of a resource: `cpu`, `memory`, `nvidia.com/gpu`, `example.com/dongle`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct ResourceName(pub String);
 
@@ -197,12 +198,6 @@ fn show_bytes(bytes: u64) -> String {
     }
     let tenths = u128::from(bytes) * 10 / u128::from(scale);
     format!("{}.{}{name}", tenths / 10, tenths % 10)
-}
-
-impl fmt::Display for ResourceName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
 }
 
 impl From<&str> for ResourceName {

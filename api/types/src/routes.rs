@@ -5,8 +5,8 @@ pub mod notebook;
 mod scaling;
 
 use std::collections::BTreeMap;
-use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 pub use graph::{Graph, GraphNode, GraphStep, NodeKind, ROOT_NODE, StepTarget, check_condition};
@@ -29,15 +29,9 @@ pub fn route_url(gateway: &str, namespace: &str, route: &str) -> String {
 }
 
 /// The name of a backend, such as `iris-predictor-00002`. It is unique within a [`Routing`].
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct BackendName(pub String);
-
-impl fmt::Display for BackendName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 /// The routes of one object, and the backends to which they lead.
 ///

@@ -1,8 +1,8 @@
 //! A run, as the list of runs has it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
@@ -98,7 +98,8 @@ impl RunSummary {
 }
 
 /// The phase of a run's job, with `Interrupted` in place of `Suspended`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{self:?}")]
 pub enum RunPhase {
     #[default]
     Queued,
@@ -121,12 +122,6 @@ impl From<JobPhase> for RunPhase {
             JobPhase::Succeeded => Self::Succeeded,
             JobPhase::Failed => Self::Failed,
         }
-    }
-}
-
-impl fmt::Display for RunPhase {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
     }
 }
 

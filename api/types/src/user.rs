@@ -1,14 +1,13 @@
 //! The name of the person or service account that submitted a job.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// Separates a name from the number of its holder. No person's name contains it.
 const NAMESAKE_SEPARATOR: char = '~';
 
 /// A user, as the server authenticated it. The second person to have a name is `NAME~2`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct UserName(pub String);
 
@@ -29,11 +28,5 @@ impl UserName {
     /// Returns the name with which the user signs in, and by which admins refer to them.
     pub fn login_name(&self) -> &str {
         self.0.split_once(NAMESAKE_SEPARATOR).map_or(&self.0, |(name, _)| name)
-    }
-}
-
-impl fmt::Display for UserName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }

@@ -14,6 +14,7 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use derive_more::Display;
 use muster_client::Error as ClientError;
 use muster_kinds::UnreadableStatus;
 use muster_launch::error::Error as LaunchError;
@@ -33,7 +34,8 @@ pub const EXIT_EXCLUDED: u8 = 6;
 pub const EXIT_INTERRUPTED: u8 = 130;
 
 /// Why a command did not succeed.
-#[derive(Debug)]
+#[derive(Debug, Display)]
+#[display("{message}")]
 pub struct Failure {
     exit: u8,
     /// The stable code, such as `M1004`.
@@ -83,12 +85,6 @@ impl Failure {
         // `eprintln!` would panic if stderr is a file on a full disk.
         let _ = writeln!(std::io::stderr(), "{text}");
         ExitCode::from(self.exit)
-    }
-}
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
     }
 }
 

@@ -16,7 +16,6 @@ mod step_folders;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,6 +95,8 @@ pub enum CallError {
 }
 
 /// The calls that this member makes to agents.
+#[derive(derive_more::Debug)]
+#[debug("AgentCalls {{ .. }}")]
 pub struct AgentCalls {
     hub: Arc<Hub>,
     stop: CancellationToken,
@@ -221,12 +222,6 @@ impl AgentCalls {
     /// Ends a stream when this member stops, so that its client reconnects to another member.
     pub fn until_stop<S: Stream + Send + 'static>(&self, stream: S) -> BoxStream<'static, S::Item> {
         stream.take_until(self.stop.clone().cancelled_owned()).boxed()
-    }
-}
-
-impl fmt::Debug for AgentCalls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AgentCalls").finish_non_exhaustive()
     }
 }
 

@@ -69,7 +69,8 @@ pub struct Tunnel {
 }
 
 /// The tunnels of this member. Clones share them.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("Tunnels {{ .. }}")]
 pub struct Tunnels(Arc<Shared>);
 
 struct Shared {
@@ -206,12 +207,6 @@ impl Tunnels {
 
     fn permit(&self) -> Result<OwnedSemaphorePermit, TunnelError> {
         Arc::clone(&self.0.permits).try_acquire_owned().map_err(|_| TunnelError::TooMany)
-    }
-}
-
-impl fmt::Debug for Tunnels {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tunnels").finish_non_exhaustive()
     }
 }
 

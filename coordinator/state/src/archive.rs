@@ -6,7 +6,6 @@
 //! See `docs/development/adr/0038-archive.md`.
 
 use std::borrow::Borrow;
-use std::fmt;
 use std::io::{Read as _, Write as _};
 use std::sync::{Arc, OnceLock};
 
@@ -104,7 +103,8 @@ impl ArchivedJob {
 ///
 /// This is a trie of the ids' digits in base 4. Its nodes are written once, so it can grow while it
 /// is borrowed.
-#[derive(Default)]
+#[derive(derive_more::Debug, Default)]
+#[debug("..")]
 pub(crate) struct UnpackedJobs(OnceLock<Box<UnpackedJob>>);
 
 struct UnpackedJob {
@@ -148,12 +148,6 @@ impl PartialEq for UnpackedJobs {
 }
 
 impl Eq for UnpackedJobs {}
-
-impl fmt::Debug for UnpackedJobs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("..")
-    }
-}
 
 impl State {
     /// Returns the tables that hold a job's job, status, gang, replica and event records, whether

@@ -5,8 +5,7 @@
 //! the same index hold the same state. The hash need not be cryptographic, because members trust
 //! each other and only accidental divergence has to be detected.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -14,7 +13,8 @@ use crate::change::Write;
 use crate::table::Index;
 
 /// The digest of a state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Display)]
+#[display("{_0:016x}{_1:016x}")]
 pub struct Digest(pub u64, pub u64);
 
 impl Digest {
@@ -46,10 +46,4 @@ pub(crate) fn hash(version: Index, write: &Write) -> u128 {
     hasher.update(&version.0.to_le_bytes());
     hasher.update(write.value.as_deref().unwrap_or_default());
     hasher.digest128()
-}
-
-impl fmt::Display for Digest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}{:016x}", self.0, self.1)
-    }
 }

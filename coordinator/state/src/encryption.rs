@@ -11,9 +11,9 @@ mod commands;
 mod records;
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 
+use derive_more::Display;
 use muster_model::{GangPhase, JobId, MissingRef, ObjectKey, Reason, ReplicaPhase, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -33,15 +33,9 @@ pub(crate) use records::{decrypt_contents, decrypt_object, protect_contents, pro
 const SECRETS: &str = "secrets";
 
 /// The public name of a key.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct KeyId(pub String);
-
-impl fmt::Display for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 /// Authenticated encryption with a fixed set of keys. Equal arguments must give equal results, so
 /// that decisions stay deterministic.
@@ -54,7 +48,8 @@ pub trait Cipher: Send + Sync {
 }
 
 /// The keys that one member has. They do not count when states are compared.
-#[derive(Clone, Default)]
+#[derive(derive_more::Debug, Clone, Default)]
+#[debug("Keys")]
 pub struct Keys(Option<Arc<dyn Cipher>>);
 
 impl Keys {
@@ -71,14 +66,9 @@ impl PartialEq for Keys {
 
 impl Eq for Keys {}
 
-impl fmt::Debug for Keys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Keys")
-    }
-}
-
 /// The encrypted form of a record's confidential field.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[debug("Ciphertext({}, {} bytes)", self.key, self.bytes.len())]
 pub struct Ciphertext {
     key: KeyId,
     #[serde(with = "codec::bytes")]
@@ -90,12 +80,6 @@ pub struct Ciphertext {
     /// Whether this member has decrypted the record.
     #[serde(skip)]
     is_readable: bool,
-}
-
-impl fmt::Debug for Ciphertext {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Ciphertext({}, {} bytes)", self.key, self.bytes.len())
-    }
 }
 
 /// The singleton record of a cluster that encrypts its Secrets.

@@ -11,8 +11,7 @@
 //! After a release, raise [`Release::CURRENT`], delete all features with their guards, and join
 //! the two sections of the schema.
 
-use std::fmt;
-
+use derive_more::Display;
 use muster_model::{Reason, Release};
 use serde::{Deserialize, Serialize};
 
@@ -20,8 +19,12 @@ use crate::record::Node;
 
 /// The newest format of records that every member can read. Each minor version adds a level, which
 /// includes those before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, Display,
+)]
 #[serde(transparent)]
+// The oldest version that reads the level, as its major and minor number.
+#[display("0.{}", self.0 + 1)]
 pub struct Level(u32);
 
 impl Level {
@@ -60,20 +63,15 @@ impl Level {
     }
 }
 
-/// The oldest version that reads the level, as its major and minor number.
-impl fmt::Display for Level {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "0.{}", self.0 + 1)
-    }
-}
-
 /// A capability of this release that stores something that members of the previous one cannot
 /// read, or that its agents lack.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
 pub enum Feature {
     /// [`GangPhase::Finishing`](muster_model::GangPhase::Finishing).
+    #[display("waiting for the last replicas of a job")]
     FinishingGangs,
     /// [`Job::runtime`](crate::Job::runtime).
+    #[display("keeping the runtime of a TrainJob")]
     RuntimeCopies,
 }
 
@@ -81,15 +79,6 @@ impl Feature {
     /// The reason to refuse a command that needs this feature too early.
     pub fn refusal(self) -> Reason {
         Reason::MembersTooOld { needed: Level::CURRENT.to_string(), feature: self.to_string() }
-    }
-}
-
-impl fmt::Display for Feature {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::FinishingGangs => "waiting for the last replicas of a job",
-            Self::RuntimeCopies => "keeping the runtime of a TrainJob",
-        })
     }
 }
 

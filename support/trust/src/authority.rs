@@ -56,6 +56,8 @@ pub(crate) fn crypto<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E)
 }
 
 /// The authority of a cluster, with its key.
+#[derive(derive_more::Debug)]
+#[debug("Authority({cluster}, {certificate:?})")]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: CaCertificate,
@@ -63,12 +65,6 @@ pub struct Authority {
     key_pem: String,
     /// Further names of this machine, for the certificates of members.
     hosts: Vec<String>,
-}
-
-impl std::fmt::Debug for Authority {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Authority({}, {:?})", self.cluster, self.certificate)
-    }
 }
 
 impl Authority {

@@ -1,8 +1,8 @@
 //! The certificate of an authority, and its fingerprint.
 
-use std::fmt;
 use std::path::Path;
 
+use derive_more::Display;
 use ring::digest;
 use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
@@ -12,7 +12,9 @@ use thiserror::Error;
 
 /// The SHA-256 of a certificate in DER, as `openssl x509 -fingerprint -sha256` shows it, in lower
 /// case without colons.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, Copy, PartialEq, Eq, Display)]
+#[display("{}", hex::encode(self.0))]
+#[debug("{self}")]
 pub struct Fingerprint([u8; 32]);
 
 /// Why an authority's certificate cannot be used.
@@ -27,8 +29,9 @@ pub enum Error {
 }
 
 /// The certificate of a cluster's authority.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
+#[debug("CaCertificate({})", self.fingerprint())]
 pub struct CaCertificate {
     der: CertificateDer<'static>,
 }
@@ -51,18 +54,6 @@ impl Fingerprint {
             return None;
         }
         hex::FromHex::from_hex(text).ok().map(Self)
-    }
-}
-
-impl fmt::Display for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode(self.0))
-    }
-}
-
-impl fmt::Debug for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self}")
     }
 }
 
@@ -123,12 +114,6 @@ impl TryFrom<String> for CaCertificate {
 
     fn try_from(pem: String) -> Result<Self, Error> {
         Self::from_pem(&pem)
-    }
-}
-
-impl fmt::Debug for CaCertificate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "CaCertificate({})", self.fingerprint())
     }
 }
 

@@ -38,6 +38,8 @@ pub(crate) enum Stream {
 }
 
 /// A connection. Reading starts with the bytes that were read before it was accepted.
+#[derive(derive_more::Debug)]
+#[debug("Connection({peer:?})")]
 pub struct Connection {
     pub(crate) stream: Stream,
     pub(crate) first: Vec<u8>,
@@ -64,12 +66,6 @@ impl Connection {
     /// Whether the client speaks HTTP/1.1 over TLS. Without ALPN, its first bytes decide.
     pub fn is_http1_with_tls(&self) -> bool {
         self.peer.is_tls && !self.is_http2() && !self.first.starts_with(HTTP2_PREFACE_START)
-    }
-}
-
-impl std::fmt::Debug for Connection {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Connection({:?})", self.peer)
     }
 }
 

@@ -54,6 +54,8 @@ pub enum IdentityError {
 pub struct CsrError(#[from] rcgen::Error);
 
 /// A new key and its certificate request.
+#[derive(derive_more::Debug)]
+#[debug("KeyAndRequest")]
 pub struct KeyAndRequest {
     key_pem: String,
     request: Vec<u8>,
@@ -97,12 +99,6 @@ impl KeyAndRequest {
     }
 }
 
-impl std::fmt::Debug for KeyAndRequest {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("KeyAndRequest")
-    }
-}
-
 pub(crate) fn pem(tag: &str, der: &[u8]) -> String {
     encoded(&::pem::Pem::new(tag, der))
 }
@@ -142,14 +138,9 @@ struct Shared {
 }
 
 /// A certificate with its key. Clones share it, so all of them use a renewed certificate.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("Identity({})", self.0.subject)]
 pub struct Identity(Arc<Shared>);
-
-impl std::fmt::Debug for Identity {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Identity({})", self.0.subject)
-    }
-}
 
 impl Identity {
     /// Reads key, certificate and authority, in this order.

@@ -23,16 +23,11 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// Accepts TLS connections to `127.0.0.1`, with a certificate from an authority that is used for
 /// nothing else.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("Loopback")]
 pub struct Loopback {
     acceptor: TlsAcceptor,
     ca: String,
-}
-
-impl std::fmt::Debug for Loopback {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Loopback")
-    }
 }
 
 impl Loopback {

@@ -1,8 +1,8 @@
 //! The URL at which people reach a cluster.
 
-use std::fmt;
 use std::str::FromStr;
 
+use derive_more::Display;
 use http::Uri;
 use thiserror::Error;
 
@@ -22,7 +22,8 @@ impl PublicUrlError {
 
 /// An `https` URL without a path, written as a browser writes an origin: in lower case, and without
 /// the default port.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[display("{text}")]
 pub struct PublicUrl {
     text: String,
     host: String,
@@ -85,12 +86,6 @@ impl FromStr for PublicUrl {
             format!("{SCHEME}{host}:{port}")
         };
         Ok(Self { text, host: host.trim_matches(['[', ']']).to_owned(), port })
-    }
-}
-
-impl fmt::Display for PublicUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

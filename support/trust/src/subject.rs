@@ -4,8 +4,7 @@
 //! similar to SPIFFE: `muster://<cluster>/member/<id>`, `muster://<cluster>/agent/<node>/<agent>`
 //! or `muster://<cluster>/user/<name>`. There is no escaping: other characters are refused.
 
-use std::fmt;
-
+use derive_more::Display;
 use thiserror::Error;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -26,14 +25,16 @@ pub struct Issuance {
 }
 
 /// The subject of a certificate.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Display)]
 pub enum Subject {
     /// A member of the coordinator.
+    #[display("member/{id}")]
     Member {
         /// The member's ID.
         id: u64,
     },
     /// An agent.
+    #[display("agent/{node}/{agent}")]
     Agent {
         /// Its node's name.
         node: String,
@@ -41,6 +42,7 @@ pub enum Subject {
         agent: String,
     },
     /// A person or a service.
+    #[display("user/{name}")]
     User {
         /// The [name of the token](crate::UserToken::name) for which the certificate was issued.
         name: String,
@@ -171,16 +173,6 @@ fn uri_of(der: &[u8]) -> Result<(String, Issuance), Error> {
     let log_index =
         units.find_map(|unit| unit.as_str().ok()?.strip_prefix(LOG_INDEX_PREFIX)?.parse().ok());
     Ok((uri.to_owned(), Issuance { time, log_index }))
-}
-
-impl fmt::Display for Subject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Member { id } => write!(f, "member/{id}"),
-            Self::Agent { node, agent } => write!(f, "agent/{node}/{agent}"),
-            Self::User { name } => write!(f, "user/{name}"),
-        }
-    }
 }
 
 #[cfg(test)]

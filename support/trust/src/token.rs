@@ -6,8 +6,6 @@
 //! connecting to another cluster. The coordinator stores only a hash. Secrets have 160 random bits,
 //! so an unsalted hash is safe.
 
-use std::fmt;
-
 use ring::digest;
 use ring::rand::{SecureRandom, SystemRandom};
 use thiserror::Error;
@@ -41,7 +39,8 @@ pub enum Error {
 }
 
 /// The secret of a token. Only [`Secret::expose`] reveals it.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq)]
+#[debug("Secret")]
 pub struct Secret(Zeroizing<String>);
 
 /// The hash of a token, which the coordinator stores.
@@ -49,7 +48,8 @@ pub struct Secret(Zeroizing<String>);
 pub struct TokenHash(pub [u8; 32]);
 
 /// The 32 random bytes that a token is derived from. The same seed gives the same token.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(derive_more::Debug, Clone, PartialEq, Eq)]
+#[debug("Seed")]
 pub struct Seed(Zeroizing<[u8; 32]>);
 
 impl Seed {
@@ -85,12 +85,6 @@ impl Seed {
     }
 }
 
-impl fmt::Debug for Seed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Seed")
-    }
-}
-
 impl Secret {
     fn new(seed: &Seed) -> Self {
         Self(Zeroizing::new(seed.letters("secret", SECRET_LETTERS)))
@@ -115,12 +109,6 @@ impl Secret {
             hash.update(&[0]);
         }
         TokenHash(hash.finish().as_ref().try_into().expect("a SHA-256 has 32 bytes"))
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
     }
 }
 

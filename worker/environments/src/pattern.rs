@@ -12,10 +12,10 @@
 //! name.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::iter::Peekable;
 use std::str::Chars;
 
+use derive_more::Display;
 use thiserror::Error;
 
 use crate::image::{ImageReference, short_name, split_tag};
@@ -59,7 +59,8 @@ pub enum Error {
 pub type Captures = BTreeMap<String, Version>;
 
 /// A compiled pattern.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[display("{text}")]
 pub struct ImagePattern {
     text: String,
     alternatives: Vec<Alternative>,
@@ -157,12 +158,6 @@ impl ImagePattern {
         names.sort_unstable();
         names.dedup();
         names
-    }
-}
-
-impl fmt::Display for ImagePattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

@@ -4,8 +4,7 @@
 //! Resolved versions are not part of the recipe: a user's unpinned package keeps the version from
 //! when the environment was built, like a pulled `latest` image.
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -263,7 +262,7 @@ pub(crate) fn needs_torch(requirements: &[Requirement]) -> bool {
 }
 
 /// The key of an environment: 64 hexadecimal digits, of which the first 12 name it.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct EnvironmentKey(String);
 
@@ -282,12 +281,6 @@ impl EnvironmentKey {
     /// All digits.
     pub fn as_str(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Display for EnvironmentKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

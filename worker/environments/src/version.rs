@@ -5,6 +5,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// A dotted version number.
@@ -75,7 +76,10 @@ impl PartialEq for Version {
 impl Eq for Version {}
 
 /// A Python minor version, such as 3.11.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[display("{major}.{minor}")]
 pub struct PythonMinor {
     /// The 3 of 3.11.
     pub major: u32,
@@ -98,12 +102,6 @@ impl PythonMinor {
     pub fn of(version: &Version) -> Option<Self> {
         (version.components() >= 2 && version.component(0) == 3)
             .then(|| Self { major: 3, minor: version.component(1) })
-    }
-}
-
-impl fmt::Display for PythonMinor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.major, self.minor)
     }
 }
 

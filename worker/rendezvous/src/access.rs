@@ -15,6 +15,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use derive_more::Display;
+
 pub(crate) use gate::{Gate, Verdict};
 pub use verifier::Verifier;
 
@@ -45,28 +47,21 @@ impl fmt::Debug for Access {
 }
 
 /// Why a client was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Display)]
 pub enum Refusal {
     /// It is on a machine of the gang, but not of the gang's account.
+    #[display("the job's account on that node has no such connection")]
     OtherAccount,
     /// No machine of the gang made the connection.
+    #[display("it does not come from a node of the job")]
     OtherMachine,
     /// A replica that might have made the connection did not answer.
+    #[display("no replica of the job confirmed it in time")]
     NoAnswer,
     /// The kernel's tables of sockets could not be read.
+    #[display("its node cannot read /proc/self/net/tcp to find its account")]
     CheckFailed,
     /// It claimed to be a verifier, without the gang's key.
+    #[display("it claimed to be a replica, but did not have the job's key")]
     WrongKey,
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::OtherAccount => "the job's account on that node has no such connection",
-            Self::OtherMachine => "it does not come from a node of the job",
-            Self::NoAnswer => "no replica of the job confirmed it in time",
-            Self::CheckFailed => "its node cannot read /proc/self/net/tcp to find its account",
-            Self::WrongKey => "it claimed to be a replica, but did not have the job's key",
-        })
-    }
 }

@@ -5,7 +5,7 @@ mod handshake;
 mod opcode;
 mod scan;
 
-use std::fmt;
+use derive_more::Display;
 
 pub(crate) use fields::Fields;
 pub(crate) use handshake::{Handshake, Numbering, parse_handshake};
@@ -29,25 +29,18 @@ pub(crate) enum Violation {
 }
 
 /// A limit on requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Display)]
 pub enum Limit {
     /// A key's length: 8,192 bytes.
+    #[display("a key may have {MAX_KEY_BYTES} bytes")]
     Key,
     /// A value's length: 8 MiB.
+    #[display("a value may have {MAX_VALUE_BYTES} bytes")]
     Value,
     /// The keys of one request: 131,072.
+    #[display("one call may have {MAX_KEYS} keys")]
     Keys,
     /// [`Options::memory_limit`](crate::Options::memory_limit).
+    #[display("its memory is limited")]
     Memory,
-}
-
-impl fmt::Display for Limit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Key => write!(f, "a key may have {MAX_KEY_BYTES} bytes"),
-            Self::Value => write!(f, "a value may have {MAX_VALUE_BYTES} bytes"),
-            Self::Keys => write!(f, "one call may have {MAX_KEYS} keys"),
-            Self::Memory => write!(f, "its memory is limited"),
-        }
-    }
 }

@@ -1,8 +1,8 @@
 //! The status of InferenceServices and InferenceGraphs, in KServe's format.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
+use derive_more::Display;
 use muster_model::{ModelPin, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -10,8 +10,9 @@ use crate::parse::rfc3339::rfc3339;
 use crate::status::{ConditionStatus, ResourceStatus};
 
 /// A part of an InferenceService that has replicas of its own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(rename_all = "lowercase")]
+#[display("{}", self.as_str())]
 pub enum Component {
     /// Serves the model.
     Predictor,
@@ -41,12 +42,6 @@ impl Component {
             Self::Transformer => ConditionType::TransformerReady,
             Self::Explainer => ConditionType::ExplainerReady,
         }
-    }
-}
-
-impl fmt::Display for Component {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 
@@ -256,7 +251,8 @@ pub struct FailureInfo {
 }
 
 /// See [`FailureInfo::reason`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{self:?}")]
 pub enum FailureReason {
     ModelLoadFailed,
     RuntimeUnhealthy,
@@ -264,12 +260,6 @@ pub enum FailureReason {
     NoSupportingRuntime,
     RuntimeNotRecognized,
     InvalidPredictorSpec,
-}
-
-impl fmt::Display for FailureReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
-    }
 }
 
 /// What a condition is about.

@@ -1,71 +1,64 @@
 //! The list of all keys. After a change, regenerate `docs/reference/annotations.md`; a test says
 //! how.
 
-use std::fmt;
+use derive_more::Display;
 
 use super::value::{LauncherChoice, RuntimeChoice, ValueType, Workspace};
 
 /// Where a key has an effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
 pub enum Scope {
     /// An annotation of a pod template, or of a `Pod`.
+    #[display("an annotation of a pod template")]
     PodTemplate,
     /// An annotation of a job of any kind.
+    #[display("an annotation of a job")]
     Job,
     /// An annotation of a `PyTorchJob`.
+    #[display("an annotation of a PyTorchJob")]
     PyTorchJob,
     /// An annotation of a job that the Kubernetes operator runs.
+    #[display("an annotation of a job that the Kubernetes operator runs")]
     KubernetesJob,
     /// An annotation of an `Experiment`.
+    #[display("an annotation of an Experiment")]
     Experiment,
     /// An annotation of a `Namespace`.
+    #[display("an annotation of a Namespace")]
     Namespace,
     /// An annotation of an `InferenceService` or of one of its components.
+    #[display("an annotation of an InferenceService")]
     InferenceService,
     /// An annotation of a `Notebook`.
+    #[display("an annotation of a Notebook")]
     Notebook,
     /// An annotation of a `ClusterQueue`.
+    #[display("an annotation of a ClusterQueue")]
     ClusterQueue,
     /// An annotation of a `LocalQueue`.
+    #[display("an annotation of a LocalQueue")]
     LocalQueue,
     /// An annotation of a `PipelineRun` or a `RecurringRun`.
+    #[display("an annotation of a PipelineRun")]
     PipelineRun,
     /// An annotation of a `PriorityClass` or a `WorkloadPriorityClass`.
+    #[display("an annotation of a priority class")]
     PriorityClass,
     /// An annotation that Muster sets on the pod of a replica.
+    #[display("an annotation that Muster sets on a pod")]
     Replica,
     /// A label that Muster sets on a `Trial`.
+    #[display("a label that Muster sets on a Trial")]
     TrialLabel,
     /// A label of a node.
+    #[display("a label of a node")]
     NodeLabel,
     /// A taint of a node.
+    #[display("a taint of a node")]
     NodeTaint,
     /// An annotation of a `PersistentVolumeClaim`.
+    #[display("an annotation of a PersistentVolumeClaim")]
     Claim,
-}
-
-impl fmt::Display for Scope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::PodTemplate => "an annotation of a pod template",
-            Self::Job => "an annotation of a job",
-            Self::PyTorchJob => "an annotation of a PyTorchJob",
-            Self::KubernetesJob => "an annotation of a job that the Kubernetes operator runs",
-            Self::Experiment => "an annotation of an Experiment",
-            Self::Namespace => "an annotation of a Namespace",
-            Self::InferenceService => "an annotation of an InferenceService",
-            Self::Notebook => "an annotation of a Notebook",
-            Self::ClusterQueue => "an annotation of a ClusterQueue",
-            Self::LocalQueue => "an annotation of a LocalQueue",
-            Self::PipelineRun => "an annotation of a PipelineRun",
-            Self::PriorityClass => "an annotation of a priority class",
-            Self::Replica => "an annotation that Muster sets on a pod",
-            Self::TrialLabel => "a label that Muster sets on a Trial",
-            Self::NodeLabel => "a label of a node",
-            Self::NodeTaint => "a taint of a node",
-            Self::Claim => "an annotation of a PersistentVolumeClaim",
-        })
-    }
 }
 
 /// The description of a key.

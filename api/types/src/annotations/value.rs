@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use derive_more::Display;
 use thiserror::Error;
 
 use super::registry::{KEYS, LIGHTHOUSE};
@@ -215,26 +216,19 @@ impl FromStr for RuntimeChoice {
 }
 
 /// What a replica sees of the directory that its job was submitted from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
 pub enum Workspace {
     /// A snapshot from the time of the submission, which only this job writes to.
+    #[display("private")]
     Private,
     /// The directory itself.
+    #[display("shared")]
     Shared,
 }
 
 impl Workspace {
     /// The values of the annotation and of `--workspace`.
     pub const NAMES: &[&str] = &["private", "shared"];
-}
-
-impl fmt::Display for Workspace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Private => "private",
-            Self::Shared => "shared",
-        })
-    }
 }
 
 impl FromStr for Workspace {

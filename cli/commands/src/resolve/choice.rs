@@ -1,7 +1,8 @@
 //! Chooses among the objects that go by one name.
 
 use std::cmp::Reverse;
-use std::fmt;
+
+use derive_more::Display;
 
 use super::{Family, Intent};
 
@@ -9,7 +10,8 @@ use super::{Family, Intent};
 const MAX_LISTED: usize = 3;
 
 /// An object that a name may stand for.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[display("{kind}/{name}")]
 pub(super) struct Candidate {
     pub(super) family: Family,
     /// The kind in lower case.
@@ -32,12 +34,6 @@ pub(super) enum Choice {
     Ambiguous(Vec<Candidate>),
     /// The command takes these objects only as `KIND/NAME`.
     NeedsKind(Vec<Candidate>),
-}
-
-impl fmt::Display for Candidate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.kind, self.name)
-    }
 }
 
 pub(super) fn choose(name: &str, mut candidates: Vec<Candidate>, intent: Intent) -> Choice {

@@ -9,7 +9,6 @@
 //! chunk is encrypted with ChaCha20-Poly1305. Its nonce is its number and whether it is the last,
 //! so chunks cannot be reordered, dropped or cut off. This is the STREAM construction.
 
-use std::fmt;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -51,14 +50,9 @@ pub enum BackupKeyError {
 }
 
 /// The owner's key for backups.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("BackupKey")]
 pub struct BackupKey(Vec<u8>);
-
-impl fmt::Debug for BackupKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("BackupKey")
-    }
-}
 
 impl BackupKey {
     /// Reads a key file. White space around a text does not count, so that an editor or a password
@@ -115,6 +109,8 @@ fn nonce(chunk: u64, is_last: bool) -> Nonce {
 }
 
 /// Encrypts a backup piece by piece.
+#[derive(derive_more::Debug)]
+#[debug("BackupEncryptor")]
 pub struct BackupEncryptor {
     key: LessSafeKey,
     chunks: u64,
@@ -122,12 +118,6 @@ pub struct BackupEncryptor {
     pending: Vec<u8>,
     /// Bytes of the file that have not been returned yet.
     output: Vec<u8>,
-}
-
-impl fmt::Debug for BackupEncryptor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("BackupEncryptor")
-    }
 }
 
 impl BackupEncryptor {

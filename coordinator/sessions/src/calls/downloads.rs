@@ -1,6 +1,5 @@
 //! Logs and files of replicas.
 
-use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
 
@@ -13,6 +12,8 @@ use muster_proto::v1 as wire;
 use super::{AgentCalls, Call, CallError, CallOutput, CallOutputs};
 
 /// A log that is being read. Dropping it cancels the call.
+#[derive(derive_more::Debug)]
+#[debug("LogReader {{ .. }}")]
 pub struct LogReader(CallOutputs);
 
 impl AgentCalls {
@@ -77,11 +78,5 @@ impl LogReader {
             }
         }
         Ok(None)
-    }
-}
-
-impl fmt::Debug for LogReader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LogReader").finish_non_exhaustive()
     }
 }

@@ -17,23 +17,18 @@ mod transitions;
 mod usage;
 mod whole_gangs;
 
-use std::fmt;
+use derive_more::Display;
 
 use crate::state::State;
 
 /// An invariant that does not hold.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[display("invariant '{invariant}' does not hold: {detail}")]
 pub struct Violation {
     /// The name of the invariant.
     pub invariant: &'static str,
     /// The records that violate it.
     pub detail: String,
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invariant '{}' does not hold: {}", self.invariant, self.detail)
-    }
 }
 
 impl std::error::Error for Violation {}

@@ -36,27 +36,20 @@ pub type Certify = Arc<
 >;
 
 /// How an agent authenticates to the coordinator.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
 pub enum Access {
     /// The token from the coordinator's data directory, sent in plain text over loopback.
+    #[debug("OwnersToken")]
     OwnersToken(String),
     /// The certificate in the agent's data directory.
+    #[debug("Joined")]
     Joined {
         /// The join token with which to obtain a certificate if the agent has no valid one.
         token: Option<JoinToken>,
     },
     /// A certificate issued by a member that runs in the same process.
+    #[debug("InProcess")]
     InProcess(Certify),
-}
-
-impl std::fmt::Debug for Access {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::OwnersToken(_) => "OwnersToken",
-            Self::Joined { .. } => "Joined",
-            Self::InProcess(_) => "InProcess",
-        })
-    }
 }
 
 /// Self-fencing timeout: the agent has stopped all its replicas this long after the leader's last

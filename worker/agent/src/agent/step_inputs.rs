@@ -25,17 +25,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CLAIM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Asks the coordinator where inputs are, and copies those that are on other nodes.
+#[derive(derive_more::Debug)]
+#[debug("StepInputs {{ .. }}")]
 pub(super) struct StepInputs {
     pub(super) folders: StepFolders,
     pub(super) link: Link,
     /// It is set once the runtime is open, before the agent takes any order.
     pub(super) data: Arc<OnceLock<Arc<NodeData>>>,
-}
-
-impl std::fmt::Debug for StepInputs {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StepInputs").finish_non_exhaustive()
-    }
 }
 
 /// Why the inputs of a step are not all here.

@@ -52,17 +52,12 @@ pub(super) async fn fetch_tree(
 }
 
 /// This node's directories as a source for other agents.
-#[derive(Clone)]
+#[derive(derive_more::Debug, Clone)]
+#[debug("TreeSource {{ .. }}")]
 pub(super) struct TreeSource {
     pub(super) steps: StepFolders,
     pub(super) data: Arc<NodeData>,
     pub(super) runtime: Arc<dyn Runtime>,
-}
-
-impl std::fmt::Debug for TreeSource {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("TreeSource").finish_non_exhaustive()
-    }
 }
 
 #[tonic::async_trait]

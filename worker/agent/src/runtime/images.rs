@@ -1,7 +1,6 @@
 //! The interface through which the process runtime resolves images to execution environments.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -204,14 +203,9 @@ pub struct Gang<'a> {
 }
 
 /// Registry credentials, each in the format that `docker login` writes. `Debug` hides them.
-#[derive(Clone, Copy, Default)]
+#[derive(derive_more::Debug, Clone, Copy, Default)]
+#[debug("Logins({})", self.0.len())]
 pub struct Logins<'a>(pub &'a [String]);
-
-impl fmt::Debug for Logins<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Logins({})", self.0.len())
-    }
-}
 
 /// The environment that an image resolves to on this machine.
 #[derive(Debug, Clone, Default)]

@@ -1,7 +1,6 @@
 //! The conditions of experiments, trials and suggestions. The last one gives the current state.
 
-use std::fmt;
-
+use derive_more::Display;
 use muster_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +8,8 @@ use crate::parse::rfc3339::rfc3339;
 use crate::status::{Condition, ConditionStatus};
 
 /// What a condition is about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{}", self.as_str())]
 pub enum ConditionType {
     Created,
     Running,
@@ -51,12 +51,6 @@ impl ConditionType {
                 | Self::Suspended
                 | Self::DeploymentReady
         )
-    }
-}
-
-impl fmt::Display for ConditionType {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
     }
 }
 

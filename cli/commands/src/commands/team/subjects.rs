@@ -1,9 +1,9 @@
 //! The users and groups in role bindings, for teams and for the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use clap::Args;
+use derive_more::Display;
 use muster_client::{Client, api};
 use muster_kinds::teams::role_of_binding;
 use muster_model::{ObjectMeta, PersonName, canonical_user_name, check_group_name};
@@ -33,9 +33,11 @@ impl Subjects {
 }
 
 /// A subject of a role binding, other than a service account.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
 pub(crate) enum Subject<'n> {
+    #[display("user/{_0}")]
     User(&'n str),
+    #[display("group/{_0}")]
     Group(&'n str),
 }
 
@@ -83,15 +85,6 @@ impl<'n> Subject<'n> {
             Self::Group(name) => {
                 check_group_name(name).err().map(|rule| format!("{name:?}: {rule}"))
             }
-        }
-    }
-}
-
-impl fmt::Display for Subject<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::User(name) => write!(f, "user/{name}"),
-            Self::Group(name) => write!(f, "group/{name}"),
         }
     }
 }
