@@ -151,8 +151,7 @@ impl Cache for FolderCache {
         let Ok(Some(_lock)) = self.lock(WhenBusy::Skip) else { return };
         for leftover in fs::read_dir(self.store.root().join("new")).into_iter().flatten().flatten()
         {
-            let path = leftover.path();
-            let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+            let _ = muster_disk::remove_tree(&leftover.path());
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
@@ -25,12 +25,7 @@ impl Store {
         let _lease = self.lease()?;
         let list = self.list(folder)?.ok_or(Error::Protocol("the folder is not in the store"))?;
         let new = to.with_extension("new");
-        match fs::remove_dir_all(&new) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(Error::io(&new)(error));
-            }
-            _ => {}
-        }
+        muster_disk::remove_tree(&new).map_err(Error::io(&new))?;
         if let Some(parent) = to.parent() {
             fs::create_dir_all(parent).map_err(Error::io(parent))?;
         }

@@ -249,8 +249,8 @@ impl Store {
 
 /// All files below a directory, with their sizes.
 pub(crate) fn files_below(directory: &Path) -> Vec<(PathBuf, u64)> {
-    // With the slash, the directory may be a link to another disk.
+    // The directory may be a link to another disk.
     let files =
-        muster_disk::walk(&directory.join("")).flatten().filter(|entry| !entry.metadata.is_dir());
+        muster_disk::walk_inside(directory).flatten().filter(|entry| !entry.metadata.is_dir());
     files.map(|entry| (entry.path, entry.metadata.len())).collect()
 }

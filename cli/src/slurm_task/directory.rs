@@ -150,16 +150,12 @@ fn remove_if_unused(directory: &JobDirectory) -> io::Result<bool> {
 /// NFS and FUSE keep such a file under a hidden name until it is closed, which would leave the
 /// directory behind. So each file is first moved out of it.
 fn remove_while_open(directory: &JobDirectory) -> io::Result<()> {
-    let mut pending = vec![directory.path.clone()];
     let mut outside = directory.path.clone().into_os_string();
     outside.push(".removed");
-    while let Some(folder) = pending.pop() {
-        for entry in muster_disk::entries(&folder)? {
-            if entry.file_type()?.is_dir() {
-                pending.push(entry.path());
-            } else if fs::rename(entry.path(), &outside).is_ok() {
-                fs::remove_file(&outside)?;
-            }
+    // `remove_tree` reports what stays because it cannot be read.
+    for entry in muster_disk::walk_inside(&directory.path).flatten() {
+        if !entry.metadata.is_dir() && fs::rename(entry.path, &outside).is_ok() {
+            fs::remove_file(&outside)?;
         }
     }
     muster_disk::remove_tree(&directory.path)

@@ -1,6 +1,6 @@
 //! Walks a tree that a job or a user controls, without recursion.
 
-use std::fs::{self, Metadata};
+use std::fs::{self, Metadata, Permissions};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -32,13 +32,43 @@ pub fn too_deep(path: &Path) -> io::Error {
 /// It uses paths, so a program that changes the tree meanwhile can lead it elsewhere. Walk such a
 /// tree with that program's rights before you change or reveal anything.
 pub fn walk(root: &Path) -> Walk {
-    Walk { pending: vec![Step::Visit { path: root.to_owned(), relative: PathBuf::new() }] }
+    Walk::new(Step::Visit { path: root.to_owned(), relative: PathBuf::new() })
+}
+
+/// Like [`walk`], but leaves out `directory` itself, which may be a link or missing.
+pub fn walk_inside(directory: &Path) -> Walk {
+    Walk::new(Step::Enter { path: directory.to_owned(), relative: PathBuf::new() })
+}
+
+/// Creates the directories of a tree at `to`, and calls `copy` with each other entry and its new
+/// path. Returns the new directories, the outer ones first, with the modes of their originals.
+///
+/// # Errors
+/// At the first entry that cannot be read or copied.
+pub fn copy_tree(
+    from: &Path,
+    to: &Path,
+    copy: impl Fn(&WalkEntry, &Path) -> io::Result<()>,
+) -> io::Result<Vec<(PathBuf, Permissions)>> {
+    let mut directories = Vec::new();
+    for entry in walk(from) {
+        let entry = entry?;
+        let target = entry.under(to);
+        if entry.metadata.is_dir() {
+            fs::create_dir(&target)?;
+            directories.push((target, entry.metadata.permissions()));
+        } else {
+            copy(&entry, &target)?;
+        }
+    }
+    Ok(directories)
 }
 
 /// The iterator of [`walk`].
 #[derive(Debug)]
 pub struct Walk {
     pending: Vec<Step>,
+    is_entered: fn(&Path) -> bool,
 }
 
 #[derive(Debug)]
@@ -65,6 +95,16 @@ impl WalkEntry {
 }
 
 impl Walk {
+    fn new(first: Step) -> Self {
+        Self { pending: vec![first], is_entered: |_| true }
+    }
+
+    /// Lists only the directories whose paths in the tree pass a test. The others are still visited.
+    #[must_use]
+    pub fn enter_if(self, is_entered: fn(&Path) -> bool) -> Self {
+        Self { is_entered, ..self }
+    }
+
     fn take_step(&mut self, step: Step) -> io::Result<Option<WalkEntry>> {
         match step {
             Step::Visit { path, relative } => {
@@ -73,7 +113,7 @@ impl Walk {
                 } else {
                     metadata_optional(&path)?
                 };
-                if metadata.as_ref().is_some_and(Metadata::is_dir) {
+                if metadata.as_ref().is_some_and(Metadata::is_dir) && (self.is_entered)(&relative) {
                     self.pending
                         .push(Step::Enter { path: path.clone(), relative: relative.clone() });
                 }
@@ -134,6 +174,21 @@ pub(crate) mod tests {
         assert_eq!(copies(root.path()), ["to", "to/a", "to/a/b", "to/a/b/link"]);
         assert_eq!(copies(&link), ["to"]);
         assert!(walk(&root.path().join("missing")).next().unwrap().is_err());
+    }
+
+    #[test]
+    fn a_walk_inside_follows_only_its_root_and_enters_only_the_chosen_directories() {
+        let root = tempfile::tempdir().unwrap();
+        nest(root.path(), "a", 4);
+        let link = root.path().join("link");
+        std::os::unix::fs::symlink("a", &link).unwrap();
+        std::os::unix::fs::symlink("..", link.join("up")).unwrap();
+
+        let found = walk_inside(&link).enter_if(|path| path != Path::new("a/a"));
+        let mut found = Vec::from_iter(found.map(|entry| entry.unwrap().relative));
+        found.sort();
+        assert_eq!(found, ["a", "a/a", "up"].map(PathBuf::from));
+        assert_eq!(walk_inside(&root.path().join("missing")).count(), 0);
     }
 
     #[test]

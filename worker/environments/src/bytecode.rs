@@ -11,7 +11,6 @@
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -38,6 +37,7 @@ const TEMPORARY_FILE: &str = ".bytecode.tmp";
 pub struct Compilation {
     machine: Machine,
     path: PathBuf,
+    /// Open, because a new build, which its installer controls, may take the path.
     folder: File,
     marker: Marker,
     _lock: BuildLock,
@@ -60,7 +60,8 @@ impl Compilation {
         let path = environment.path.clone();
         let folder = File::open(&path).map_err(Error::io("open", &path))?;
         // Another process may have finished before the lock was taken.
-        let marker = Marker::read(&path_of(&folder))?.filter(|marker| marker.needs_bytecode);
+        let marker = Marker::read(&muster_disk::descriptor_path(&folder))?
+            .filter(|marker| marker.needs_bytecode);
         let machine = machine.clone();
         Ok(marker.map(|marker| Self { machine, path, folder, marker, _lock: lock }))
     }
@@ -80,14 +81,14 @@ impl Compilation {
         }
         compiled.map_err(Error::io("compile the modules of", &self.path))?;
 
-        let folder = path_of(&self.folder);
+        let folder = muster_disk::descriptor_path(&self.folder);
         self.marker.needs_bytecode = false;
         self.marker.measure(&folder);
         self.marker.write(&folder)
     }
 
     fn compile_all(&self, installer: Option<&Installer>) -> io::Result<()> {
-        let folder = path_of(&self.folder);
+        let folder = muster_disk::descriptor_path(&self.folder);
         let mut compiler = self.start_compiler(installer)?;
 
         for source in sources(&folder)? {
@@ -178,27 +179,14 @@ impl Drop for Compiler {
     }
 }
 
-/// Returns a path that keeps leading to an open folder. The folder's own path may be taken by a new
-/// build, which its installer controls.
-fn path_of(folder: &File) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()))
-}
-
 /// Returns the Python sources of an environment, relative to it. Links are not followed.
 fn sources(environment: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_library = |path: &Path| path.starts_with("lib") || path.starts_with("lib64");
     let mut sources = Vec::new();
-    let mut folders = vec![PathBuf::new()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(environment.join(&folder))? {
-            let entry = entry?;
-            let kind = entry.file_type()?;
-            let path = folder.join(entry.file_name());
-            let is_library = path.starts_with("lib") || path.starts_with("lib64");
-            if is_library && kind.is_dir() {
-                folders.push(path);
-            } else if is_library && kind.is_file() && path.extension() == Some(OsStr::new("py")) {
-                sources.push(path);
-            }
+    for entry in muster_disk::walk_inside(environment).enter_if(is_library) {
+        let muster_disk::WalkEntry { relative: path, metadata, .. } = entry?;
+        if is_library(&path) && metadata.is_file() && path.extension() == Some(OsStr::new("py")) {
+            sources.push(path);
         }
     }
     Ok(sources)

@@ -1,7 +1,7 @@
 //! Collects the metrics of the main container. Its output is parsed as it arrives. Its files or its
 //! endpoint are polled every second, and files are read once more when the replica has exited.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use muster_agent_core::training::sanitize_text;
-use muster_disk::{bytes_in, entries, optional, unreadable};
+use muster_disk::{bytes_in, optional, unreadable, walk_inside};
 use muster_model::{
     Metric, MetricsFormat, MetricsSource, MetricsSpec, Millis, StepOutputs, Timestamp,
 };
@@ -177,13 +177,14 @@ impl Collector {
                 }
             }
             MetricsSource::TensorFlowEvents { folder } => {
-                let mut files = Vec::new();
-                if let Err(error) = find_files(Path::new(&folder), MAX_SEARCH_DEPTH, &mut files)
-                    && is_final
-                {
-                    self.report_unreadable(&error);
+                let is_shallow = |path: &Path| path.iter().count() < MAX_SEARCH_DEPTH;
+                let (found, errors): (Vec<_>, Vec<_>) =
+                    walk_inside(Path::new(&folder)).enter_if(is_shallow).partition(Result::is_ok);
+                if is_final && let Some(Err(error)) = errors.first() {
+                    self.report_unreadable(error);
                 }
-                for path in files {
+                let files = found.into_iter().flatten().filter(|entry| entry.metadata.is_file());
+                for path in BTreeSet::from_iter(files.map(|entry| entry.path)) {
                     let folder = path.parent().unwrap_or(&path).to_string_lossy().into_owned();
                     let file = self.event_files.entry(path.clone()).or_default();
                     let damage =
@@ -327,25 +328,6 @@ fn read_chunk(path: &Path, offset: u64) -> io::Result<Option<Vec<u8>>> {
         Ok(chunk)
     };
     Ok(optional(path, read())?.filter(|chunk| !chunk.is_empty()))
-}
-
-/// Adds the files of all readable folders, and returns the first error.
-fn find_files(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) -> io::Result<()> {
-    let Some(deeper) = depth.checked_sub(1) else { return Ok(()) };
-    let mut entries = entries(folder)?;
-    entries.sort_by_key(fs::DirEntry::file_name);
-
-    let mut outcome = Ok(());
-    for entry in entries {
-        match entry.file_type() {
-            Ok(kind) if kind.is_dir() => {
-                outcome = outcome.and(find_files(&entry.path(), deeper, files))
-            }
-            Ok(kind) if kind.is_file() => files.push(entry.path()),
-            _ => {}
-        }
-    }
-    outcome
 }
 
 /// Splits text into lines. A carriage return also ends a line, because progress bars use it.

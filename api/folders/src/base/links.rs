@@ -8,13 +8,12 @@ use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, fchown, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use muster_disk::Touch as _;
-use rustix::fs::{Mode, OFlags, fgetxattr};
+use muster_disk::{Touch as _, descriptor_path, open_directory};
+use rustix::fs::{CWD, Mode, OFlags, fgetxattr};
 use rustix::io::Errno;
 
 use super::Base;
@@ -40,8 +39,7 @@ impl Directory {
         if path.iter().count() > MAX_DEPTH {
             return Err(io::Error::other("directories are nested too deeply"));
         }
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        Ok(Self { file: rustix::fs::open(location, flags, Mode::empty())?.into(), path })
+        Ok(Self { file: open_directory(CWD, location)?, path })
     }
 
     fn child(&self, name: &OsStr) -> io::Result<Self> {
@@ -49,7 +47,7 @@ impl Directory {
     }
 
     fn location(&self, name: &OsStr) -> PathBuf {
-        Path::new(&format!("/proc/self/fd/{}", self.file.as_raw_fd())).join(name)
+        descriptor_path(&self.file).join(name)
     }
 
     fn entries(&self) -> io::Result<Vec<(OsString, Metadata)>> {

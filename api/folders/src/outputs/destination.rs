@@ -142,21 +142,14 @@ fn move_entry(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
-    let mut directories = Vec::new();
-    for entry in muster_disk::walk(from) {
-        let entry = entry?;
-        let target = entry.under(to);
+    let directories = muster_disk::copy_tree(from, to, |entry, target| {
         if entry.metadata.is_symlink() {
-            symlink(fs::read_link(&entry.path)?, &target)?;
-            mark_downloaded_link(&target)?;
-        } else if entry.metadata.is_file() {
-            fs::copy(&entry.path, &target)?;
-            File::open(&target)?.touch(entry.metadata.modified()?)?;
-        } else {
-            fs::create_dir(&target)?;
-            directories.push((target, entry.metadata.permissions()));
+            symlink(fs::read_link(&entry.path)?, target)?;
+            return mark_downloaded_link(target);
         }
-    }
+        fs::copy(&entry.path, target)?;
+        File::open(target)?.touch(entry.metadata.modified()?)
+    })?;
     directories.into_iter().rev().try_for_each(|(path, mode)| fs::set_permissions(path, mode))
 }
 

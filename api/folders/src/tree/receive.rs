@@ -3,7 +3,6 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead as _, ErrorKind, Write as _};
-use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
@@ -11,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
 use muster_blobs::Chunks;
-use muster_disk::Durability;
+use muster_disk::{Durability, open_directory};
 use prost::bytes::Bytes;
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Timespec, Timestamps, Uid};
 use rustix::io::Errno;
@@ -115,7 +114,7 @@ impl Staging {
             keeps_owners: rustix::process::geteuid().is_root(),
             overlap: self.overlap,
         };
-        let root = open_directory(CWD, self.path.as_os_str()).map_err(Error::io(&self.path))?;
+        let root = open_directory(CWD, &self.path).map_err(Error::io(&self.path))?;
         if let Err(source) = writer.write_entries(&root, self.has_tree, 0) {
             return Err(match source.kind() {
                 ErrorKind::UnexpectedEof => Error::Incomplete,
@@ -208,7 +207,7 @@ impl Writer<'_> {
                     Err(Errno::EXIST) => true,
                     Err(error) => return Err(error.into()),
                 };
-                self.write_entries(&open_directory(directory, &name)?, existed, depth + 1)?;
+                self.write_entries(&open_directory(directory, name.as_ref())?, existed, depth + 1)?;
             } else if kind == Kind::File {
                 self.write_file(directory, &name, &record)?;
             } else if kind == Kind::Link {
@@ -315,11 +314,6 @@ fn leads_out(target: &Path, mut depth: usize) -> bool {
         }
     }
     false
-}
-
-fn open_directory(parent: impl AsFd, name: &OsStr) -> io::Result<File> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?.into())
 }
 
 #[cfg(test)]

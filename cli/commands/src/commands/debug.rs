@@ -211,21 +211,9 @@ fn redact(value: &mut Value) {
 /// Lists the paths and sizes of the files in the data directory, for example to find a growing log
 /// or a missing snapshot.
 fn files(data: &Path) -> Value {
-    fn walk(folder: &Path, depth: usize, found: &mut Vec<Value>) {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-            let Ok(metadata) = entry.metadata() else { continue };
-            if metadata.is_dir() {
-                if depth < 4 {
-                    walk(&entry.path(), depth + 1, found);
-                }
-            } else {
-                found.push(json!({ "path": entry.path(), "bytes": metadata.len() }));
-            }
-        }
-    }
-    let mut found = Vec::new();
-    walk(data, 0, &mut found);
-    Value::Array(found)
+    let found = muster_disk::walk_inside(data).enter_if(|path| path.iter().count() <= 4);
+    let files = found.flatten().filter(|entry| !entry.metadata.is_dir());
+    files.map(|entry| json!({ "path": entry.path, "bytes": entry.metadata.len() })).collect()
 }
 
 #[cfg(test)]

@@ -14,18 +14,17 @@ mod transfer;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_disk::{Discarded, Trash};
+use muster_disk::{Discarded, Trash, open_directory};
 use muster_folders::List;
 use muster_model::data::DataKind;
 use muster_proto::v1 as wire;
 use muster_trust::Credentials;
 use parking_lot::Mutex;
-use rustix::fs::{CWD, Mode, OFlags};
+use rustix::fs::CWD;
 
 pub(super) use self::merge::MergeError;
 use self::merge::Merges;
@@ -164,12 +163,6 @@ fn is_plain(name: &str) -> bool {
 
 fn checked(name: &str) -> io::Result<&str> {
     if is_plain(name) { Ok(name) } else { Err(io::Error::other(format!("{name:?} is no name"))) }
-}
-
-/// Opens a directory, unless the last component of its path is a link.
-fn open_directory(parent: impl AsFd, path: &Path) -> io::Result<File> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    Ok(rustix::fs::openat(parent, path, flags, Mode::empty())?.into())
 }
 
 /// Returns the path of an entry of an opened directory.

@@ -79,12 +79,7 @@ impl Folder {
 
     pub(super) fn clear(&self) -> Result<(), Error> {
         for entry in fs::read_dir(&self.to.folder)? {
-            let entry = entry?;
-            if entry.file_type()?.is_dir() {
-                fs::remove_dir_all(entry.path())?;
-            } else {
-                fs::remove_file(entry.path())?;
-            }
+            muster_disk::remove_tree(&entry?.path())?;
         }
         Ok(())
     }

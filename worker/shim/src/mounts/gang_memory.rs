@@ -6,9 +6,7 @@
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
-use std::os::unix::fs::{
-    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
-};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use muster_model::ResourceName;
@@ -94,8 +92,7 @@ fn create_and_lock(folder: &Path) -> io::Result<File> {
 
 /// Opens a directory of this user. Anybody could have created one with its name.
 fn open_own(folder: &Path) -> io::Result<File> {
-    let flags = nix::libc::O_DIRECTORY | nix::libc::O_NOFOLLOW;
-    let directory = File::options().read(true).custom_flags(flags).open(folder)?;
+    let directory = muster_disk::open_directory(rustix::fs::CWD, folder)?;
     if directory.metadata()?.uid() != rustix::process::geteuid().as_raw() {
         return Err(io::Error::other(format!("{} belongs to another user", folder.display())));
     }

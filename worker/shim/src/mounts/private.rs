@@ -97,19 +97,16 @@ pub(super) fn copy(source: &Path, scratch: &Path) -> io::Result<PathBuf> {
 }
 
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    for entry in muster_disk::walk(from) {
-        let entry = entry?;
-        let target = entry.under(to);
-        if entry.metadata.is_dir() {
-            fs::create_dir(&target)?;
-            fs::set_permissions(target, Permissions::from_mode(0o777))?;
-        } else if entry.metadata.is_symlink() {
-            symlink(fs::read_link(entry.path)?, target)?;
+    let directories = muster_disk::copy_tree(from, to, |entry, target| {
+        if entry.metadata.is_symlink() {
+            symlink(fs::read_link(&entry.path)?, target)?;
         } else if entry.metadata.is_file() {
-            fs::copy(entry.path, target)?;
+            fs::copy(&entry.path, target)?;
         }
-    }
-    Ok(())
+        Ok(())
+    })?;
+    let open = |(path, _)| fs::set_permissions(path, Permissions::from_mode(0o777));
+    directories.into_iter().try_for_each(open)
 }
 
 #[cfg(test)]

@@ -74,7 +74,7 @@ impl Project {
     /// Mounts the view in this thread's namespace. `scratch` holds what that needs.
     pub(super) fn mount(&self, scratch: &Path) -> Result<View, Failure> {
         let failed = |error: io::Error| Failure::transient(error.to_string());
-        let (files, links) = files_and_links(&self.copy).map_err(failed)?;
+        let (files, links) = files_and_links(&self.copy);
         let mut shared = Vec::new();
         if self.is_protected {
             shared.extend(links.into_iter().chain(self.writable.iter().cloned()));
@@ -200,23 +200,16 @@ fn create_point(path: &Path, is_directory: bool) -> io::Result<()> {
 }
 
 /// Returns the relative paths of the files in a folder, and the targets of its links.
-fn files_and_links(root: &Path) -> io::Result<(Vec<PathBuf>, Vec<PathBuf>)> {
+fn files_and_links(root: &Path) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let mut files = Vec::new();
     let mut links = Vec::new();
-    let mut pending = vec![PathBuf::new()];
-    while let Some(directory) = pending.pop() {
-        // Other replicas may be changing the copy.
-        for entry in fs::read_dir(root.join(&directory)).into_iter().flatten().flatten() {
-            let path = directory.join(entry.file_name());
-            let kind = entry.file_type()?;
-            if kind.is_dir() {
-                pending.push(path);
-            } else if kind.is_symlink() {
-                links.extend(fs::read_link(entry.path()));
-            } else {
-                files.push(path);
-            }
+    // Other replicas may be changing the copy.
+    for entry in muster_disk::walk_inside(root).flatten() {
+        if entry.metadata.is_symlink() {
+            links.extend(fs::read_link(entry.path));
+        } else if !entry.metadata.is_dir() {
+            files.push(entry.relative);
         }
     }
-    Ok((files, links))
+    (files, links)
 }

@@ -64,7 +64,7 @@ impl Remote<'_> {
 
     /// Asks which files of `source` the destination has.
     async fn compare(&self, source: &Path, name: &str) -> Result<Present, Failure> {
-        let question = Present::question(source)?;
+        let question = Present::question(source);
         // An empty piece ends the input.
         let pieces: Vec<&[u8]> = question.chunks(PIECE_BYTES).chain([&[][..]]).collect();
         let (sender, stdin) = mpsc::channel(pieces.len());

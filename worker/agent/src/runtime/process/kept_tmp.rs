@@ -9,17 +9,17 @@
 pub(super) mod named;
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirEntry, Permissions};
+use std::fs::{self, DirEntry, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use muster_disk::{descriptor_path, open_directory};
 use muster_model::JobOrigin;
 use muster_outputs::{Class, OUTSIDE_SUFFIX, TMP_FOLDER};
 use muster_shim::kernels::{INDUCTOR_PREFIX, is_link_name};
 use muster_shim::record::Launch;
-use rustix::fs::{Mode, OFlags, open};
+use rustix::fs::CWD;
 use tracing::warn;
 
 use super::directory::{self, DataDirectory};
@@ -159,8 +159,8 @@ impl Target {
 
     /// Takes the files below `source`, which is relative to `parent`.
     fn take(&mut self, parent: &Path, source: &Path) -> io::Result<()> {
-        let step = |directory: OwnedFd, name| open_directory(&path_of(&directory).join(name));
-        match source.iter().try_fold(open_directory(parent)?, step) {
+        let step = |directory: File, name| open_directory(directory, Path::new(name));
+        match source.iter().try_fold(open_directory(CWD, parent)?, step) {
             // The replica had the machine's directory.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             opened => self.take_directory(&opened?, Path::new("")),
@@ -168,12 +168,12 @@ impl Target {
     }
 
     /// Continues after an error, and returns the first.
-    fn take_directory(&mut self, directory: &OwnedFd, inside: &Path) -> io::Result<()> {
+    fn take_directory(&mut self, directory: &File, inside: &Path) -> io::Result<()> {
         if inside.iter().count() > MAX_DEPTH {
             return Err(io::Error::other(format!("folders are over {MAX_DEPTH} levels deep")));
         }
         let mut result = Ok(());
-        for entry in fs::read_dir(path_of(directory))? {
+        for entry in fs::read_dir(descriptor_path(directory))? {
             let taken = self.take_entry(&entry?, inside);
             result = result.and(taken);
         }
@@ -192,8 +192,9 @@ impl Target {
         }
 
         if metadata.is_dir() {
-            let directory = open_directory(&entry.path())?;
-            let has_entry = |name: &str| path_of(&directory).join(name).symlink_metadata().is_ok();
+            let directory = open_directory(CWD, &entry.path())?;
+            let has_entry =
+                |name: &str| descriptor_path(&directory).join(name).symlink_metadata().is_ok();
             if Class::of_directory(&name, has_entry).is_generated() {
                 return Ok(());
             }
@@ -252,14 +253,6 @@ fn create_readable(path: &Path) -> io::Result<()> {
         fs::create_dir(path)?;
     }
     fs::set_permissions(path, Permissions::from_mode(0o755))
-}
-
-fn open_directory(path: &Path) -> io::Result<OwnedFd> {
-    Ok(open(path, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?)
-}
-
-fn path_of(directory: &OwnedFd) -> PathBuf {
-    format!("/proc/self/fd/{}", directory.as_raw_fd()).into()
 }
 
 #[cfg(test)]

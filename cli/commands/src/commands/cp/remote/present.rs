@@ -2,8 +2,7 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::fs::{self, Metadata};
-use std::io;
+use std::fs::Metadata;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -21,25 +20,17 @@ pub(in crate::commands::cp) struct Present {
 
 impl Present {
     /// Returns the input of `compare.sh`: the names of the files below `source`.
-    pub(super) fn question(source: &Path) -> io::Result<Vec<u8>> {
+    pub(super) fn question(source: &Path) -> Vec<u8> {
         let mut names = Vec::new();
-        let mut directories = Vec::from_iter(source.is_dir().then(|| PathBuf::from(".")));
-        while let Some(directory) = directories.pop() {
-            // Packing reports what cannot be read.
-            for entry in fs::read_dir(source.join(&directory)).into_iter().flatten().flatten() {
-                let path = directory.join(entry.file_name());
-                let name = path.as_os_str().as_bytes();
-                let kind = entry.file_type()?;
-                // The answer has a line for each name.
-                if kind.is_file() && !name.contains(&b'\n') {
-                    names.extend(name);
-                    names.push(0);
-                } else if kind.is_dir() {
-                    directories.push(path);
-                }
+        // Packing reports what cannot be read.
+        for entry in muster_disk::walk_inside(source).flatten() {
+            let name = entry.relative.as_os_str().as_bytes();
+            // The answer has a line for each name.
+            if entry.metadata.is_file() && !name.contains(&b'\n') {
+                names.extend([b"./", name, b"\0"].concat());
             }
         }
-        Ok(names)
+        names
     }
 
     /// Reads the output of `compare.sh`. If the source is a file, it has the empty path.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use muster_agent_core::launch::value_of;
-use muster_disk::{FileSystem, human_size};
+use muster_disk::{FileSystem, copy_tree, human_size, walk};
 use muster_model::annotations::WORKSPACE;
 use muster_privileges::{access_files, ownership};
 use muster_shim::record::{EXIT_FILE, LAUNCH_FILE, Launch, MOUNTS_DIR};
@@ -79,24 +79,12 @@ pub(in crate::runtime::process) fn restore(
     for (own, kept) in paths {
         let own = replica.join(own);
         fs::create_dir_all(own.parent().unwrap_or(&replica))?;
-        link_tree(&root.join(kept), &own)?;
+        copy_tree(&root.join(kept), &own, |entry, target| fs::hard_link(&entry.path, target))?;
     }
     if let Some(isolation) = &launch.isolation {
         ownership::give(&replica.join(MOUNTS_DIR), &isolation.confinement.account)?;
     }
     fs::write(replica.join(RESTORED_FILE), "")
-}
-
-fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
-    for entry in muster_disk::walk(from) {
-        let entry = entry?;
-        if entry.metadata.is_dir() {
-            fs::create_dir(entry.under(to))?;
-        } else {
-            fs::hard_link(&entry.path, entry.under(to))?;
-        }
-    }
-    Ok(())
 }
 
 /// Removes the kept files that a replica has started with, so that what it has deleted stays
@@ -158,16 +146,10 @@ fn written_files(
 ) -> io::Result<Vec<PathBuf>> {
     let mut sizes = BTreeMap::new();
     for top in named {
-        let mut pending = vec![top.to_path_buf()];
         // A larger folder is an input.
-        for _ in 0..MAX_HOME_ENTRIES {
-            let Some(path) = pending.pop() else { break };
-            let Ok(found) = home.join(&path).symlink_metadata() else { continue };
-            if found.is_dir() {
-                let entries = fs::read_dir(home.join(&path)).into_iter().flatten().flatten();
-                pending.extend(entries.map(|entry| path.join(entry.file_name())));
-            } else if found.is_file() && is_in_period(found.modified()?) {
-                sizes.insert(path, found.len());
+        for entry in walk(&home.join(top)).take(MAX_HOME_ENTRIES).flatten() {
+            if entry.metadata.is_file() && is_in_period(entry.metadata.modified()?) {
+                sizes.insert(entry.under(top), entry.metadata.len());
             }
         }
     }

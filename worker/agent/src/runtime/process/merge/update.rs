@@ -397,21 +397,14 @@ pub(super) fn hand_over(copy: &FolderCopy) -> io::Result<()> {
 
 /// Moves a tree of files to another file system, with their modes and modification times.
 fn move_files(from: &Path, to: &Path) -> io::Result<()> {
-    for entry in muster_disk::walk(from) {
-        let entry = entry?;
-        let target = entry.under(to);
-        let metadata = entry.metadata;
-        if metadata.is_dir() {
-            fs::create_dir(target)?;
-        } else {
-            fs::copy(&entry.path, &target)?;
-            // Root may move the files of a job that also runs as an account.
-            if rustix::process::geteuid().is_root() {
-                lchown(&target, Some(metadata.uid()), Some(metadata.gid()))?;
-            }
-            fs::File::open(target)?.touch(metadata.modified()?)?;
-            fs::remove_file(entry.path)?;
+    muster_disk::copy_tree(from, to, |entry, target| {
+        fs::copy(&entry.path, target)?;
+        // Root may move the files of a job that also runs as an account.
+        if rustix::process::geteuid().is_root() {
+            lchown(target, Some(entry.metadata.uid()), Some(entry.metadata.gid()))?;
         }
-    }
+        fs::File::open(target)?.touch(entry.metadata.modified()?)?;
+        fs::remove_file(&entry.path)
+    })?;
     Ok(())
 }

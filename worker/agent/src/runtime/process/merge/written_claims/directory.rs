@@ -15,7 +15,7 @@ use muster_outputs::versions::{
     Change, Choice, Choices, History, Kind, Version, Versions, is_within,
 };
 use muster_privileges::{Account, Confinement, access_files};
-use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, accessat, openat};
+use rustix::fs::{Access, AtFlags, CWD, Mode, accessat};
 use serde::{Deserialize, Serialize};
 
 use super::record::{self, Record};
@@ -248,12 +248,11 @@ fn valid_record(records: &Path) -> io::Result<Record> {
 
 /// Gives a group the directories in which all jobs keep replaced files. Follows no link.
 fn share_replaced(root: &Path, group: u32) -> io::Result<()> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut directory = File::open(root)?;
     for name in [REPLACED_DIR, ORIGINALS_DIR] {
-        directory = match openat(&directory, name, flags, Mode::empty()) {
-            Err(rustix::io::Errno::NOENT) => break,
-            opened => opened?.into(),
+        directory = match muster_disk::open_directory(&directory, name.as_ref()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+            opened => opened?,
         };
         fchown(&directory, None, Some(group))?;
         directory.set_permissions(Permissions::from_mode(0o2770))?;
