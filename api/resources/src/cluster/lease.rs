@@ -24,6 +24,9 @@ static SPEC: Object = Object {
     ],
 };
 
+const COLUMNS: &[Column] =
+    &[Column::NAME, Column::at("Holder", "/spec/holderIdentity"), Column::AGE];
+
 pub(crate) struct Lease;
 
 impl Definition for Lease {
@@ -36,7 +39,7 @@ impl Definition for Lease {
                 singular: "lease",
                 ..ResourceInfo::NAMESPACED
             },
-            columns: const { &[Column::NAME, Column::at("Holder", "/spec/holderIdentity"), Column::AGE] },
+            columns: COLUMNS,
             spec: Some(&SPEC),
             ..Properties::DEFAULT
         }

@@ -8,6 +8,7 @@ use crate::parse::findings::Findings;
 use crate::pods::entries::{self, Encoding};
 use crate::resource::{Definition, Properties};
 use crate::schema::{
+    Field,
     Type::{Any, Flag},
     used,
 };
@@ -18,6 +19,8 @@ pub const TRAINER_INFO_NAME: &str = "kubeflow-trainer-public";
 pub const TRAINER_INFO_NAMESPACE: &str = "kubeflow-system";
 
 const DATA: Column = Column::integer("Data", |map, _| entries::count(map));
+
+const FIELDS: &[Field] = &[used("data", Any), used("binaryData", Any), used("immutable", Flag)];
 
 pub(crate) struct ConfigMap;
 
@@ -32,7 +35,7 @@ impl Definition for ConfigMap {
                 ..ResourceInfo::NAMESPACED
             },
             columns: const { &[Column::NAME, DATA, Column::AGE] },
-            fields: const { &[used("data", Any), used("binaryData", Any), used("immutable", Flag)] },
+            fields: FIELDS,
             ..Properties::DEFAULT
         }
     }

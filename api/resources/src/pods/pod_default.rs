@@ -52,6 +52,8 @@ static SPEC: Object = Object {
     ],
 };
 
+const COLUMNS: &[Column] = &[Column::NAME, Column::at("Description", "/spec/desc"), Column::AGE];
+
 pub(crate) struct PodDefault;
 
 impl Definition for PodDefault {
@@ -65,7 +67,7 @@ impl Definition for PodDefault {
                 singular: "poddefault",
                 ..ResourceInfo::NAMESPACED
             },
-            columns: const { &[Column::NAME, Column::at("Description", "/spec/desc"), Column::AGE] },
+            columns: COLUMNS,
             spec: Some(&SPEC),
             ..Properties::DEFAULT
         }
