@@ -20,6 +20,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "bytes",
     "cel",
     "croner",
+    "derive_more",
     "flate2",
     "form_urlencoded",
     "gjson",
