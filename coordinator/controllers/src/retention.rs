@@ -90,7 +90,12 @@ impl JobsWithCopies {
         let state = state.clone();
         let job = state.job(id)?;
         let outputs = DataKey::outputs(job, Place::Shared);
-        if job.has_private_workspace() || state.copies_of(&outputs).next().is_some() {
+        // Only its node knows whether a later run has overwritten what a run wrote in place.
+        let written = state.observation(id).and_then(|observation| observation.outputs);
+        if job.has_private_workspace()
+            || state.copies_of(&outputs).next().is_some()
+            || written.is_some_and(|written| !written.is_empty())
+        {
             self.jobs.insert(id);
             return None;
         }

@@ -1,7 +1,7 @@
-//! Deletes expired jobs that ran in copies of their folders, once their nodes have confirmed that
-//! they wrote nothing there. The controllers leave such jobs alone, because the copies are deleted
-//! with the job, and may hold the only copy of a model. The same goes for jobs whose temporary
-//! files no inventory has seen yet, because they have just ended or their node has been away.
+//! Deletes expired jobs that may have files on their nodes, once the nodes have confirmed that they
+//! hold no file's only copy. The controllers leave such jobs alone: those that ran in copies of
+//! their folders, runs whose outputs in place were copied, and jobs whose temporary files no
+//! inventory has seen yet, because they have just ended or their node has been away.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -30,7 +30,7 @@ const MAX_INSPECTIONS: usize = 16;
 /// In a larger cluster, a job whose nodes are not recorded waits for the inventories instead.
 const MAX_SEARCHED_NODES: usize = 100;
 
-/// Whether a job has written files into the copies of its folder.
+/// Whether a job has written files that only its nodes have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outputs {
     Absent,
@@ -134,6 +134,14 @@ async fn expire(driver: &Driver, inspected: &State, job: JobId) {
 }
 
 async fn outputs(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Outputs {
+    match muster_run_records::outputs::has_only_copies(state, agents, job).await {
+        Some(true) => Outputs::Present,
+        Some(false) => private_outputs(state, agents, job).await,
+        None => Outputs::Unknown,
+    }
+}
+
+async fn private_outputs(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Outputs {
     let is_recorded = state.holders_of_outputs(job).is_some_and(|holders| holders.is_complete)
         || has_run_once_in_place(state, job);
     // Files that an inventory has seen may be on a removed node, or between two nodes.

@@ -38,7 +38,8 @@ fn a_run_in_place_keeps_its_log_and_is_never_given_the_files_of_a_later_one() {
     assert!(disk.stderr.contains("earlier runs take"), "{disk:#?}");
     assert!(disk.stdout.contains("saved-runs"), "{disk:#?}");
     assert_eq!(muster("disk prune --older-than 1h").ok().stdout, "");
-    assert_eq!(muster("disk prune --keep 1").ok().stdout, "pytorchjob/fit@1 deleted\n");
+    assert_eq!(muster("disk prune --keep 1").ok().stdout, "");
+    assert_eq!(muster("disk prune --keep 1 --outputs").ok().stdout, "pytorchjob/fit@1 deleted\n");
     let runs = muster("get runs -o json").ok().json();
     assert_eq!(runs["items"].as_array().unwrap().len(), 2, "{runs:#}");
     assert_eq!(runs["items"][1]["name"], "fit");

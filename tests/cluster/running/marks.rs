@@ -27,6 +27,7 @@ fn no_bulk_deletion_takes_a_marked_run_or_the_source_of_a_model() {
     fit("best");
     assert_eq!(muster("mark fit").stdout, "fit@2 marked\n");
     fit("poor");
+    muster("data add weights fit:model.pt");
     fit("last");
 
     let pruned = muster("disk prune fit --outputs");
@@ -35,6 +36,10 @@ fn no_bulk_deletion_takes_a_marked_run_or_the_source_of_a_model() {
     let deleted = muster("delete --all --earlier-runs");
     assert!(deleted.stderr.contains("kept 2 marked runs"), "{deleted:#?}");
     assert_eq!(kept(&project), ["fit@1", "fit@2"]);
+
+    let deleted = muster("delete --all --earlier-runs");
+    assert!(deleted.stderr.starts_with("kept 2 marked runs"), "{deleted:#?}");
+    assert!(!deleted.stderr.contains("nothing found"), "{deleted:#?}");
 
     muster("mark fit@1 --remove");
     muster("retention --jobs 1s --outputs 1s");

@@ -123,9 +123,8 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
         );
     } else if !spec["jobs"].is_null() && spec["outputs"].is_null() {
         print_message(
-            "jobs that wrote files into the copies of their folders are kept, because nothing else \
-             has those files; --outputs sets a period for them. Muster's copies of what runs wrote \
-             in your own folders do not keep a run",
+            "a job is kept if its nodes have the only copy of a file that it wrote; --outputs sets \
+             a period for such jobs",
         );
     }
 
@@ -158,7 +157,7 @@ async fn preview(client: &Client, spec: &Value, format: Format) -> Result<(), Fa
     Ok(())
 }
 
-/// Names the files of expired runs whose originals have changed. Their copies do not keep a run.
+/// Names the files of expired runs whose originals have changed.
 async fn warn_of_only_copies(client: &Client, expired: &[api::Ref], verb: &str) {
     let jobs = expired.iter().filter(|it| is_job(&it.kind)).cloned().collect();
     let heading = format!("the only copies of these files {verb} deleted with their runs");

@@ -255,13 +255,15 @@ impl Call<'_> {
         if reply.numbers.is_empty() {
             reply.numbers.extend(self.added_before(&*self.state().await?));
         }
-        if let Err(error) = self.mark_source(&state, &version.origin).await {
+        if self.catalog == Catalog::Models
+            && let Err(error) = self.mark_source(&state, &version.origin).await
+        {
             reply.warnings.push(format!("its run is not marked, and may be pruned: {error}"));
         }
         Ok(reply)
     }
 
-    /// Marks the run that has made a version, so that it stays and can be repeated.
+    /// Marks the run that has made a version of a model, so that it stays and can be repeated.
     async fn mark_source(&self, state: &State, origin: &VersionOrigin) -> Result<(), DriverError> {
         let id = origin.job.as_ref().and_then(|job| state.job_by_uid(&Uid(job.uid.clone())));
         // A run of another namespace may have written the files, and the caller has no say there.

@@ -266,10 +266,34 @@ fn retention_and_drains_name_the_only_copies() {
     assert!(moved.code == 3 && moved.stderr.contains(named), "{moved:#?}");
 
     until("the run has expired", || {
-        muster(&project, "retention 1s --dry-run").ok().stderr.contains(named).then_some(())
+        let preview = muster(&project, "retention 1s --outputs 1s --dry-run").ok();
+        preview.stderr.contains(named).then_some(())
     });
-    let applied = muster(&project, "retention 1s").ok();
+    let applied = muster(&project, "retention 1s --outputs 1s").ok();
     assert!(applied.stderr.contains(named), "{applied:#?}");
+}
+
+#[test]
+#[ignore = "verify: waits for the scans of the retention"]
+fn only_a_deletion_that_names_outputs_takes_the_only_copy_of_a_model() {
+    let project = Project::new("fit.sh", "echo $2 > $1");
+    for arguments in ["model.txt good", "notes.txt untouched", "model.txt bad"] {
+        run(&project, "", &format!("sh fit.sh {arguments}"));
+    }
+    wrote(&project, "fit");
+    let exists = |run: &str| muster(&project, &format!("explain {run}")).code == 0;
+
+    let pruned = muster(&project, "disk prune --dry-run -o json").ok().json();
+    let outcomes = [&pruned[0]["outcome"], &pruned[1]["outcome"]];
+    assert_eq!(outcomes, ["hasOutputs", "wouldBeDeleted"]);
+
+    // The retention examines the oldest run first, and the files of the others are in the folder.
+    muster(&project, "retention 1s").ok();
+    until("the other runs have expired", || (!exists("fit@2") && !exists("fit@3")).then_some(()));
+    assert_eq!(fetch(&project, "fit@1:model.txt").unwrap(), "good\n");
+
+    muster(&project, "retention --outputs 1s").ok();
+    until("the first run has expired", || (!exists("fit@1")).then_some(()));
 }
 
 #[test]

@@ -63,7 +63,7 @@ fn assert_readers_agree(path: &str, words: impl Fn(&Project, &str) -> String) {
     assert_eq!(pruned.json()[0]["onlyCopies"], json!([path]));
     let named = format!("  fit@1 in default: {path}\n");
     until("the run has expired", || {
-        muster("retention 1s --dry-run").stderr.contains(&named).then_some(())
+        muster("retention 1s --outputs 1s --dry-run").stderr.contains(&named).then_some(())
     });
     until("the copies are measured", || {
         let disk = muster("disk --team default -o json").json();

@@ -38,11 +38,6 @@ pub(super) async fn run(
     let marked: Vec<String> = marked.map(|it| it.object.name).collect();
     let selected: Vec<api::Ref> = selected.into_iter().map(|it| it.object).collect();
 
-    if selected.is_empty() {
-        print_message("nothing found");
-    } else {
-        Box::pin(delete_all(&client, global, args, options, requests, &selected)).await?;
-    }
     if kept_runs > 0 {
         print_message(format!(
             "kept {} that the selection also matches; --earlier-runs deletes those",
@@ -52,6 +47,11 @@ pub(super) async fn run(
     if let Some(first) = marked.first() {
         let count = counted(marked.len(), "marked run");
         print_message(format!("kept {count}, such as {first}; delete those by name"));
+    }
+    if !selected.is_empty() {
+        Box::pin(delete_all(&client, global, args, options, requests, &selected)).await?;
+    } else if kept_runs == 0 && marked.is_empty() {
+        print_message("nothing found");
     }
     Ok(ExitCode::SUCCESS)
 }

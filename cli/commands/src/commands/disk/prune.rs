@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use futures_util::{StreamExt as _, stream};
 use muster_client::{Client, api};
 use muster_model::{Millis, RunNumber};
-use muster_outputs::in_place::{Custody, Entry};
+use muster_outputs::in_place::{Entry, has_only_copy};
 use serde::Serialize;
 use serde_json::json;
 
@@ -178,19 +178,15 @@ async fn earlier_runs(
     Ok(jobs.filter(|job| runs::is_earlier_run(&job.object)).collect())
 }
 
-/// Names the files of which a run's node has copies, and returns those that have no other. They do
-/// not keep the run.
-async fn warn_of_copies(client: &Client, job: &api::Ref, args: &Prune) -> Vec<String> {
+/// Warns of the files whose only copies are deleted with a run, and returns their paths.
+async fn warn_of_only_copies(client: &Client, job: &api::Ref, args: &Prune) -> Vec<String> {
     let Some(mut entries) = written::list(client, job).await else { return Vec::new() };
-    let verb = if args.dry_run { "would be" } else { "are" };
-    let fate = format!("{verb} deleted with {}", job.name);
     if let Some(paths) = written::only_copies(&entries) {
-        print_message(format!("warning: the only copies of {paths} {fate}"));
-    }
-    if !args.outputs
-        && let Some(paths) = written::names(&entries, |entry| entry.custody == Custody::Kept)
-    {
-        print_message(format!("warning: the copies of {paths} {fate}"));
+        let verb = if args.dry_run { "would be" } else { "are" };
+        print_message(format!(
+            "warning: the only copies of {paths} {verb} deleted with {}",
+            job.name
+        ));
     }
     entries.retain(Entry::may_be_only_copy);
     entries.into_iter().map(|entry| entry.output.path).collect()
@@ -203,12 +199,13 @@ async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Pruned, 
         return Ok(Pruned::kept(Outcome::HasPin));
     }
 
+    let mut only_copies = Vec::new();
     if args.outputs {
         outputs::warn_of_deleted_workspace(client, job).await;
+        only_copies = warn_of_only_copies(client, job, args).await;
     } else if let Some(outcome) = check_outputs(client, job).await {
         return Ok(Pruned::kept(outcome));
     }
-    let only_copies = warn_of_copies(client, job, args).await;
     if args.dry_run {
         return Ok(Pruned { outcome: Outcome::WouldBeDeleted, only_copies });
     }
@@ -221,8 +218,13 @@ async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Pruned, 
     }
 }
 
-/// Returns `None` only if it is certain that the nodes have no files that the run wrote.
+/// Returns `None` only if it is certain that the nodes have the only copy of none of the run's files.
 async fn check_outputs(client: &Client, job: &api::Ref) -> Option<Outcome> {
+    match written::list(client, job).await.and_then(|entries| has_only_copy(&entries)) {
+        Some(true) => return Some(Outcome::HasOutputs),
+        Some(false) => {}
+        None => return Some(Outcome::MayHaveOutputs),
+    }
     let Ok(outputs) = Outputs::find(client, job, "").await else {
         return Some(Outcome::MayHaveOutputs);
     };

@@ -91,9 +91,9 @@ pub(crate) struct SchedulePipeline {
     /// The name of the schedule. [default: the pipeline's name]
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// How many finished runs to keep, with their logs and artifacts.
-    #[arg(long, value_name = "RUNS", default_value_t = 100)]
-    pub(crate) history: u32,
+    /// How many finished runs to keep, with their logs and artifacts. [default: all]
+    #[arg(long, value_name = "RUNS")]
+    pub(crate) history: Option<u32>,
     /// The maximum number of concurrent runs.
     #[arg(
         long,

@@ -29,7 +29,9 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
     Box::pin(code::attach(&client, global, &args.pipeline, code::Timing::Scheduled, &mut spec))
         .await?;
 
-    spec["historyLimit"] = args.history.into();
+    if let Some(history) = args.history {
+        spec["historyLimit"] = history.into();
+    }
     spec["maxConcurrency"] = args.max_concurrency.into();
     spec["noCatchup"] = (!args.catch_up).into();
     let name = args.name.clone().unwrap_or(name);

@@ -27,7 +27,7 @@
 //! warm/                           the program and the sockets of fork servers
 //! accounts/<job uid>              the account that a job runs as; stays as long as its logs
 //! homes/<uid>/                    the home of an account that has no other
-//! orphaned/<name>.<time>/         files that no job accounts for; stay for 30 days
+//! orphaned/<name>.<time>/         files that no job accounts for
 //! ```
 
 use std::fs;
