@@ -54,6 +54,11 @@ impl Failure {
         Self { exit: EXIT_REFUSED, code: Some(code), message: message.into() }
     }
 
+    /// What the request names does not exist.
+    pub fn not_found(message: impl Into<String>) -> Self {
+        Self::refused(ErrorCode::NOT_FOUND, message)
+    }
+
     /// The coordinator cannot be reached or started.
     pub fn unreachable(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { exit: EXIT_UNREACHABLE, code: Some(code), message: message.into() }

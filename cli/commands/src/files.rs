@@ -28,6 +28,11 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
+    /// Returns the manifest of one object that a command has generated.
+    pub(crate) fn of(name: String, object: &Value, directory: PathBuf) -> Self {
+        Self { name, bytes: object.to_string().into_bytes(), directory, folder: None }
+    }
+
     /// Replaces the text with these documents.
     pub(crate) fn set_documents(&mut self, documents: &[Value]) {
         self.bytes = documents.iter().flat_map(|it| format!("{it}\n").into_bytes()).collect();

@@ -14,7 +14,7 @@ use crate::args::{Format, Global};
 use crate::cluster::objects::parse;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_field, print_rows, print_value};
-use crate::target::{Target, get_request, is_type};
+use crate::target::{Target, get_request, is_type, list_of};
 
 pub(crate) async fn fetch(
     client: &Client,
@@ -36,10 +36,8 @@ pub(crate) async fn replicas(
     service: &str,
 ) -> Result<Vec<api::Ref>, Failure> {
     let request = api::ListRequest {
-        kind: "pods".into(),
-        namespace: global.namespace.clone(),
         selector: format!("{SERVICE_LABEL}={service}"),
-        ..api::ListRequest::default()
+        ..list_of("pods", &global.namespace)
     };
     Ok(client.list(request).await?.items.into_iter().filter_map(|pod| pod.r#ref).collect())
 }

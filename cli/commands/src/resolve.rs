@@ -22,7 +22,7 @@ use crate::args::Global;
 use crate::exit::Failure;
 use crate::json::decode;
 use crate::output::print_message;
-use crate::target::{Target, get_request, is_job, is_type};
+use crate::target::{Target, get_request, is_job, is_type, list_of};
 
 /// A sort of object that a name can stand for without its kind, in the order of precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -278,12 +278,7 @@ impl Lookup<'_> {
             return Ok(Vec::new());
         }
 
-        let request = api::ListRequest {
-            kind: RUNS.into(),
-            namespace: self.namespace.into(),
-            alias: self.name.into(),
-            ..api::ListRequest::default()
-        };
+        let request = api::ListRequest { alias: self.name.into(), ..list_of(RUNS, self.namespace) };
         let listed = match self.client.list(request).await {
             Ok(listed) => listed.items,
             Err(error) if rules_out(&error) => Vec::new(),
@@ -314,7 +309,7 @@ impl Lookup<'_> {
     fn no_job(&self, advice: &str) -> Failure {
         let Self { name, namespace, .. } = self;
         let message = format!("job {name} not found in namespace {namespace}; {advice}");
-        Failure::refused(ErrorCode::NOT_FOUND, message)
+        Failure::not_found(message)
     }
 }
 

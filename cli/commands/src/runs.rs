@@ -6,8 +6,8 @@ pub(crate) mod table;
 
 use muster_client::{Client, api};
 use muster_launch::shell::shell_line;
+use muster_model::RunNumber;
 use muster_model::run_summary::RunSummary;
-use muster_model::{ErrorCode, RunNumber};
 use muster_runs::listing;
 pub(crate) use muster_runs::listing::{Run, is_earlier_run};
 
@@ -16,6 +16,7 @@ use crate::args::Global;
 use crate::exit::Failure;
 use crate::json::decode;
 use crate::output::{age, print_message};
+use crate::target::list_of;
 
 /// The type name for runs in `muster get`.
 pub(crate) const RESOURCE_TYPE: &str = "runs";
@@ -33,13 +34,7 @@ pub(crate) struct Filter<'a> {
 
 /// Returns the request for the jobs of all runs in the namespace.
 pub(crate) fn request(global: &Global) -> api::ListRequest {
-    api::ListRequest {
-        kind: "jobs".to_owned(),
-        namespace: global.namespace.clone(),
-        skip_owned: true,
-        as_runs: true,
-        ..api::ListRequest::default()
-    }
+    api::ListRequest { skip_owned: true, as_runs: true, ..list_of("jobs", &global.namespace) }
 }
 
 /// Returns runs, the newest first.
@@ -108,7 +103,7 @@ pub(crate) async fn last(client: &Client, global: &Global) -> Result<Run, Failur
     let runs = list(client, global, Filter { name: None, max_ended: Some(MAX_SEARCHED) }).await?;
     let Some(run) = listing::last(runs) else {
         let message = format!("there is no job in the namespace {}", global.namespace);
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        return Err(Failure::not_found(message));
     };
 
     let name = &run.record.name;

@@ -121,6 +121,27 @@ pub(crate) fn get_request(kind: &str, namespace: &str, name: &str) -> api::GetRe
     api::GetRequest { kind: kind.into(), namespace: namespace.into(), name: name.into() }
 }
 
+/// Returns a request for all objects of a type in a namespace.
+pub(crate) fn list_of(kind: &str, namespace: &str) -> api::ListRequest {
+    api::ListRequest { kind: kind.into(), namespace: namespace.into(), ..Default::default() }
+}
+
+/// Returns a request to watch an object, or all of its type if `name` is empty.
+pub(crate) fn watch_of(kind: &str, namespace: &str, name: &str) -> api::WatchRequest {
+    let api::GetRequest { kind, namespace, name } = get_request(kind, namespace, name);
+    api::WatchRequest { kind, namespace, name, job_uid: String::new() }
+}
+
+/// Returns a reference to the object with this name, whichever uid it has.
+pub(crate) fn reference_to(kind: &str, namespace: &str, name: &str) -> api::Ref {
+    api::Ref {
+        kind: kind.into(),
+        namespace: namespace.into(),
+        name: name.into(),
+        uid: String::new(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::{data, objects};
 use crate::exit::Failure;
 use crate::output::{Spinner, counted, print_message};
+use crate::target::list_of;
 
 /// How many versions, and how many items on nodes, a warning names.
 const MAX_LISTED: usize = 20;
@@ -40,12 +41,10 @@ impl Contents {
 
     async fn list(client: &Client, namespace: &str) -> Result<Self, Failure> {
         let request = api::ListRequest {
-            kind: "jobs".to_owned(),
-            namespace: namespace.to_owned(),
             refs_only: true,
             skip_owned: true,
             as_runs: true,
-            ..api::ListRequest::default()
+            ..list_of("jobs", namespace)
         };
         let jobs = client.list(request).await?.items.len();
 

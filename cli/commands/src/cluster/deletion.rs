@@ -6,7 +6,7 @@ use muster_client::{Client, api};
 use super::watch::Watch;
 use crate::exit::Failure;
 use crate::output::Spinner;
-use crate::target::Target;
+use crate::target::{Target, watch_of};
 
 /// Options for a deletion. By default, owned objects are deleted too, and ranks get their
 /// configured grace period.
@@ -56,12 +56,7 @@ pub(crate) async fn delete(
 
 /// Waits until an object that is being deleted is gone.
 pub(crate) async fn wait_until_gone(client: &Client, object: &api::Ref) -> Result<(), Failure> {
-    let request = api::WatchRequest {
-        kind: object.kind.clone(),
-        namespace: object.namespace.clone(),
-        name: object.name.clone(),
-        ..api::WatchRequest::default()
-    };
+    let request = watch_of(&object.kind, &object.namespace, &object.name);
     let mut watch = Watch::open(client, request).await?;
     while watch.next().await?.r#type() != Type::Synced {}
 

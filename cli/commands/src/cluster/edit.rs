@@ -75,12 +75,7 @@ async fn try_edit(
         return Ok(false);
     }
 
-    let manifest = Manifest {
-        name: target.name.clone(),
-        bytes: job.to_string().into_bytes(),
-        directory: std::env::current_dir()?,
-        folder: None,
-    };
+    let manifest = Manifest::of(target.name.clone(), &job, std::env::current_dir()?);
 
     let mut reply = submit(
         client,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use muster_client::{Client, api};
 use muster_model::{ErrorCode, MetaField, ObjectMeta};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::submit::{ApplyOptions, refused, show_warnings, submit};
@@ -36,10 +37,25 @@ pub(crate) async fn find(
     kind: &str,
     name: &str,
 ) -> Result<Option<Value>, Failure> {
-    match client.get(request(kind, name)).await {
-        Ok(object) => Ok(Some(parse(&object)?)),
+    find_in(client, kind, "", name).await
+}
+
+/// Returns a parsed object, if it exists.
+pub(crate) async fn find_in<T: DeserializeOwned>(
+    client: &Client,
+    kind: &str,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<T>, Failure> {
+    let found = optional(client.get(get_request(kind, namespace, name)).await)?;
+    found.map(|object| decode(&object.json)).transpose()
+}
+
+/// Converts the result of a call, so that `None` means that its object does not exist.
+pub(crate) fn optional<T>(result: Result<T, muster_client::Error>) -> Result<Option<T>, Failure> {
+    match result {
         Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error.into()),
+        result => Ok(Some(result?)),
     }
 }
 

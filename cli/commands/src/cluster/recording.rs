@@ -18,6 +18,7 @@ use super::folder;
 use super::workspace::WorkspaceOptions;
 use super::workspace::manifests::names_code_in;
 use crate::args::Global;
+use crate::cluster::objects::optional;
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -207,10 +208,7 @@ impl Project {
         let mut request = self.request.clone();
         request.namespace.clone_from(&job.namespace);
         request.job_uid.clone_from(&job.uid);
-        match client.record_code(request).await {
-            Err(error) if !error.is_not_found() => Err(error.into()),
-            _ => Ok(()),
-        }
+        optional(client.record_code(request).await).map(drop)
     }
 
     /// Reads the code below `root`, unless the job has its own copy of the directory.

@@ -29,6 +29,17 @@ pub(crate) async fn submit(
     submit_replacing(client, manifest, namespace, options, "").await
 }
 
+/// Like [`submit`], but a refusal is an error.
+pub(crate) async fn submit_accepted(
+    client: &Client,
+    manifest: &Manifest,
+    namespace: &str,
+    options: ApplyOptions,
+) -> Result<api::ApplyReply, Failure> {
+    let reply = submit(client, manifest, namespace, options).await?;
+    if reply.refused.is_empty() { Ok(reply) } else { Err(refused(manifest, &reply.refused)) }
+}
+
 /// Like [`submit`]. A new job takes the name of the one with the uid `replaced`, if the coordinator
 /// can keep that as an earlier run.
 pub(crate) async fn submit_replacing(

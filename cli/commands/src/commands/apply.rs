@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::args::{Format, Global, Output};
 use crate::cluster::recording::Recording;
 use crate::cluster::submit::{
-    ApplyOptions, check_all, outcome_word, refused, show_warnings, submit,
+    ApplyOptions, check_all, outcome_word, show_warnings, submit_accepted,
 };
 use crate::cluster::workspace::{self, Submitter, WorkspaceOptions};
 use crate::connect::connect;
@@ -56,10 +56,7 @@ pub(super) async fn apply_all(
 
     for manifest in manifests {
         let options = ApplyOptions { dry_run: args.dry_run, ..ApplyOptions::default() };
-        let reply = submit(&client, &manifest, &global.namespace, options).await?;
-        if !reply.refused.is_empty() {
-            return Err(refused(&manifest, &reply.refused));
-        }
+        let reply = submit_accepted(&client, &manifest, &global.namespace, options).await?;
 
         for applied in reply.applied {
             show_warnings(&applied);

@@ -44,10 +44,7 @@ pub(super) async fn save(global: &Global, args: &NamedObject) -> Result<ExitCode
                 return Ok(answer);
             }
             if training.requested < request_id {
-                return Err(Failure::refused(
-                    ErrorCode::NOT_FOUND,
-                    format!("job {} was deleted", job.name),
-                ));
+                return Err(Failure::not_found(format!("job {} was deleted", job.name)));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             training = decode(&client.training(job.clone()).await?.json)?;
@@ -182,7 +179,7 @@ fn find<'a>(
     training.checkpoints.iter().rfind(|checkpoint| is_named(word, checkpoint)).ok_or_else(|| {
         let message =
             format!("{job} has no checkpoint {word}; `muster checkpoints ls {job}` lists them");
-        Failure::refused(ErrorCode::NOT_FOUND, message)
+        Failure::not_found(message)
     })
 }
 
@@ -203,7 +200,7 @@ async fn unpin(global: &Global, args: &NamedPin) -> Result<ExitCode, Failure> {
         let NamedPin { job, name, .. } = args;
         let message =
             format!("{job} has no pin {name:?}; `muster checkpoints ls {job}` lists them");
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        return Err(Failure::not_found(message));
     };
     client.pin_checkpoint(job, args.name.clone(), None).await?;
     print_pin_change(args, &pinned.name, "unpinned")
@@ -250,10 +247,7 @@ async fn verify(global: &Global, selection: &CheckpointSelection) -> Result<Exit
     }
 
     if checkpoints.is_empty() {
-        return Err(Failure::refused(
-            ErrorCode::NOT_FOUND,
-            format!("{} has no checkpoints to verify", selection.job),
-        ));
+        return Err(Failure::not_found(format!("{} has no checkpoints to verify", selection.job)));
     }
 
     if upload.is_none() && !folder.is_dir() {
@@ -262,7 +256,7 @@ async fn verify(global: &Global, selection: &CheckpointSelection) -> Result<Exit
              --folder",
             folder.display()
         );
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        return Err(Failure::not_found(message));
     }
 
     let is_structured = matches!(selection.output.output, Format::Json | Format::Yaml);

@@ -9,7 +9,6 @@ use std::process::ExitCode;
 use clap::Args;
 use muster_client::api::curves_piece::Piece;
 use muster_client::{Client, CurveStream, api};
-use muster_model::ErrorCode;
 use muster_model::curves::{Axis, Curve, Point, Source};
 use muster_runs::curves::{CURVE_CSV_HEADER, curve_csv_rows};
 use serde_json::{Value, json};
@@ -142,7 +141,7 @@ fn require_curves(
     } else {
         return Ok(());
     };
-    Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+    Err(Failure::not_found(message))
 }
 
 async fn print_csv(

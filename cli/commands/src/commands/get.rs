@@ -24,7 +24,7 @@ use crate::resolve::{self, Family, Intent};
 use crate::runs;
 use crate::runs::table::{Query, Sources};
 use crate::slurm::login::{Allocations, default_client};
-use crate::target::{Selection, Target, get_request};
+use crate::target::{Selection, Target, get_request, watch_of};
 
 /// What people call claims.
 pub const VOLUME_WORDS: [&str; 2] = ["volume", "volumes"];
@@ -309,13 +309,7 @@ async fn watch(
 
     let selector =
         LabelSelector::parse(&args.selector).map_err(|error| Failure::usage(error.to_string()))?;
-    let kind = selection.kind.clone();
-    let request = api::WatchRequest {
-        kind,
-        namespace: namespace(global, args),
-        name,
-        ..api::WatchRequest::default()
-    };
+    let request = watch_of(&selection.kind, &namespace(global, args), &name);
 
     let mut watch = Watch::open(client, request).await?;
     let mut printer = WatchPrinter::new(args);

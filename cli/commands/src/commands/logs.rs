@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
-use muster_model::{ErrorCode, RunNumber};
+use muster_model::RunNumber;
 
 use self::args::Logs;
 use super::pipeline;
@@ -125,10 +125,7 @@ async fn print_replaced_run(
     // A log can outlast its record.
     match RunHistory::of(global, &global.namespace, name)?.last()? {
         Some(file) if RunNumber::split(name).1.is_none() => print_saved_log(args, &label, &file),
-        _ => {
-            let message = format!("{name} was neither restarted nor run before");
-            Err(Failure::refused(ErrorCode::NOT_FOUND, message))
-        }
+        _ => Err(Failure::not_found(format!("{name} was neither restarted nor run before"))),
     }
 }
 
@@ -144,7 +141,7 @@ async fn print_earlier_run(
             print_job(client, args, job, args.replicas.clone(), 0).await
         }
         (_, Some(file)) => print_saved_log(args, label, &file),
-        (_, None) => Err(Failure::refused(ErrorCode::NOT_FOUND, format!("{label} has no output"))),
+        (_, None) => Err(Failure::not_found(format!("{label} has no output"))),
     }
 }
 

@@ -50,6 +50,7 @@ use super::pipeline::{dry_run, start};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::cluster::nodes;
+use crate::cluster::objects::optional;
 use crate::cluster::recording::Recording;
 use crate::cluster::submit::{ApplyOptions, check_all, code_of, refused, show_warnings, submit};
 use crate::cluster::workspace::{self, Submitter};
@@ -456,10 +457,9 @@ async fn delete_all(client: &Client, global: &Global, jobs: &[api::Ref]) -> Resu
             print_message(format!("warning: `muster get` will not show this run: {failure}"));
         }
         let target = Target { kind: job.kind.clone(), name: job.name.clone() };
-        match deletion::delete(client, &job.namespace, &target, DeleteOptions::default()).await {
-            Err(error) if !error.is_not_found() => return Err(error.into()),
-            _ => {}
-        }
+        optional(
+            deletion::delete(client, &job.namespace, &target, DeleteOptions::default()).await,
+        )?;
     }
     Ok(())
 }

@@ -31,7 +31,7 @@ use self::secrets::Recipient;
 use self::settings::{Changes, Stored};
 use crate::args::{Format, Global};
 use crate::cluster::nodes;
-use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::cluster::submit::{ApplyOptions, show_warnings, submit_accepted};
 use crate::commands::run::other_jobs;
 use crate::connect::{Reconnect, ask_briefly, connect};
 use crate::exit::{EXIT_JOB_FAILED, Failure};
@@ -39,7 +39,7 @@ use crate::files::Manifest;
 use crate::json::decode;
 use crate::output::{StatusBar, line, print_message, print_value, printable};
 use crate::slurm::login::Allocations;
-use crate::target::get_request;
+use crate::target::{get_request, list_of};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -300,17 +300,9 @@ async fn apply(
     object: &Value,
     dry_run: bool,
 ) -> Result<api::Applied, Failure> {
-    let manifest = Manifest {
-        name: "muster serve".into(),
-        bytes: object.to_string().into_bytes(),
-        directory: std::env::current_dir()?,
-        folder: None,
-    };
+    let manifest = Manifest::of("muster serve".into(), &object, std::env::current_dir()?);
     let options = ApplyOptions { dry_run, ..ApplyOptions::default() };
-    let reply = submit(client, &manifest, &global.namespace, options).await?;
-    if !reply.refused.is_empty() {
-        return Err(refused(&manifest, &reply.refused));
-    }
+    let reply = submit_accepted(client, &manifest, &global.namespace, options).await?;
     Ok(reply.applied.into_iter().next().unwrap_or_default())
 }
 
@@ -374,10 +366,8 @@ pub(super) async fn follow(
 /// Returns what the newest replica of a service is waiting for.
 async fn preparation(client: &Client, namespace: &str, name: &str) -> Option<String> {
     let request = api::ListRequest {
-        namespace: namespace.to_owned(),
-        kind: "pods".to_owned(),
         selector: format!("{SERVICE_LABEL}={name}"),
-        ..api::ListRequest::default()
+        ..list_of("pods", namespace)
     };
     let pods = client.list(request).await.ok()?.items.into_iter().filter_map(|pod| pod.summary);
     let waiting = pods.filter(|pod| !pod.deleting && !pod.detail.is_empty());

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use muster_model::ErrorCode;
 use serde::Deserialize;
 
 use crate::args::{Format, Global, NamedObject};
@@ -54,7 +53,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     let Stacks { groups, missing } = decode(&json)?;
     if groups.is_empty() {
         let message = format!("{} runs no Python process, or its nodes do not answer", job.name);
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        return Err(Failure::not_found(message));
     }
 
     if matches!(args.output.output, Format::Json | Format::Yaml) {

@@ -19,7 +19,7 @@ use crate::jobs::suspension::set;
 use crate::jobs::{reopen, training};
 use crate::output::print_message;
 use crate::resolve::{Family, Intent, resolve};
-use crate::target::{Target, get_request};
+use crate::target::{Target, get_request, reference_to};
 
 /// What can be suspended or stopped.
 const FAMILIES: &[Family] = &[
@@ -133,12 +133,7 @@ async fn change_job(
     format: Format,
 ) -> Result<ExitCode, Failure> {
     let suspend = verb == Verb::Suspend;
-    let job = api::Ref {
-        kind: target.kind.clone(),
-        namespace: global.namespace.clone(),
-        name: target.name.clone(),
-        ..api::Ref::default()
-    };
+    let job = reference_to(&target.kind, &global.namespace, &target.name);
 
     let resumes_failed =
         !suspend && reopen::summary(client, &job).await?.phase() == Some(JobPhase::Failed);

@@ -26,7 +26,7 @@ use crate::cluster::objects::{self, find, parse, parse_all, report, request};
 use crate::cluster::submit::ApplyOptions;
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{TableOptions, TextTable, print_list, print_message, print_rows};
+use crate::output::{TableOptions, TextTable, cell_text, print_list, print_message, print_rows};
 
 const PROFILES: &str = "profiles";
 /// How often to look whether the controller has acted on a profile, and for how long.
@@ -225,11 +225,11 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
         // A queue from `muster queue create` is not in the profile.
         let gpus = match queues.iter().find(|queue| queue.name() == name) {
             Some(queue) => all_gpus(queue).to_string(),
-            None => cell(&profile["spec"]["resourceQuotaSpec"]["hard"][TEAM_GPUS]),
+            None => cell_text(&profile["spec"]["resourceQuotaSpec"]["hard"][TEAM_GPUS]),
         };
         rows.push(vec![
             name.to_owned(),
-            cell(&profile["spec"]["owner"]["name"]),
+            cell_text(&profile["spec"]["owner"]["name"]),
             gpus,
             subjects::roles(of_team).len().to_string(),
             state.to_owned(),
@@ -239,12 +239,4 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     let header = vec!["NAME", "OWNER", "GPUS", "MEMBERS", "STATUS"];
     print_rows(&TextTable { header, rows });
     Ok(())
-}
-
-fn cell(value: &Value) -> String {
-    match value {
-        Value::Null => "-".into(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
 }

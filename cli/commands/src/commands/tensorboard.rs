@@ -89,7 +89,8 @@ async fn choose(client: &Client, global: &Global, args: &Tensorboard) -> Result<
 
     let job = resolve::job(client, global, target).await?;
     let name = args.name.clone().unwrap_or_else(|| job.name.replace('.', "-"));
-    let existing = find(client, global, &name).await?;
+    let existing =
+        objects::find_in::<Value>(client, TENSORBOARDS, &global.namespace, &name).await?;
     match client.get(get_request(&job.kind, &global.namespace, &job.name)).await {
         Ok(_) => {}
         Err(error) if error.is_not_found() && is_bare && existing.is_some() => {
@@ -115,14 +116,6 @@ async fn choose(client: &Client, global: &Global, args: &Tensorboard) -> Result<
     let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
     objects::write(client, &format!("tensorboard {name}"), &[manifest], options).await?;
     Ok(Chosen { name, is_temporary: !args.keep })
-}
-
-async fn find(client: &Client, global: &Global, name: &str) -> Result<Option<Value>, Failure> {
-    match client.get(get_request(TENSORBOARDS, &global.namespace, name)).await {
-        Ok(object) => parse(&object).map(Some),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error.into()),
-    }
 }
 
 /// Opens the Tensorboard, and returns once the command has nothing more to do.

@@ -23,7 +23,7 @@ use crate::inference;
 use crate::jobs::findings::News;
 use crate::output::{Spinner, elapsed, line, print_message};
 use crate::resolve::{Family, Intent, resolve};
-use crate::target::{Target, get_request};
+use crate::target::{Target, get_request, watch_of};
 
 /// `muster wait`
 #[derive(Debug, Args)]
@@ -189,12 +189,7 @@ async fn wait(
     target: &Target,
     goal: &Goal,
 ) -> Result<(), Failure> {
-    let request = api::WatchRequest {
-        kind: target.kind.clone(),
-        namespace: namespace.to_owned(),
-        name: target.name.clone(),
-        ..api::WatchRequest::default()
-    };
+    let request = watch_of(&target.kind, namespace, &target.name);
 
     let mut watch = Watch::open(client, request).await?;
     let mut spinner = None;
@@ -211,14 +206,12 @@ async fn wait(
         let verdict = match (event.r#type(), &event.object) {
             (Type::Deleted, _) if *goal == Goal::Gone => Verdict::Reached,
             (Type::Deleted, _) => {
-                let message = format!("{} was deleted", target.name);
-                return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+                return Err(Failure::not_found(format!("{} was deleted", target.name)));
             }
             (Type::Synced, _) if watch.is_empty() && *goal == Goal::Gone => Verdict::Reached,
             (Type::Synced, _) if watch.is_empty() => {
                 let kind = if target.kind.is_empty() { "job" } else { &target.kind };
-                let message = format!("{kind} {:?} not found", target.name);
-                return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+                return Err(Failure::not_found(format!("{kind} {:?} not found", target.name)));
             }
             (Type::Synced, _) => {
                 let message = format!("waiting for {}", target.name);

@@ -18,12 +18,13 @@ use tokio::time::Instant;
 use super::findings::{self, News};
 use super::printed::PrintedLines;
 use super::suspension;
+use crate::cluster::objects::optional;
 use crate::connect::{RECONNECT_PAUSE, Reconnect};
 use crate::exit::Failure;
 use crate::interrupts::Interrupts;
 use crate::json::decode;
 use crate::output::{LogFormatter, StatusBar, elapsed, printable};
-use crate::target::Target;
+use crate::target::{Target, watch_of};
 
 /// Without a terminal, minor changes of the status are printed at most this often.
 const MINOR_INTERVAL: Duration = Duration::from_secs(5);
@@ -212,12 +213,7 @@ impl Follower {
     }
 
     fn watch_request(&self) -> api::WatchRequest {
-        api::WatchRequest {
-            kind: self.job.kind.clone(),
-            namespace: self.job.namespace.clone(),
-            name: self.job.name.clone(),
-            job_uid: String::new(),
-        }
+        watch_of(&self.job.kind, &self.job.namespace, &self.job.name)
     }
 
     fn events_request(&self) -> api::WatchRequest {
@@ -303,11 +299,7 @@ impl Follower {
             follow: true,
             ..api::LogsRequest::default()
         };
-        match client.logs(request).await {
-            Ok(stream) => Ok(Some(stream)),
-            Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        optional(client.logs(request).await)
     }
 
     /// Handles an event. Returns whether the job was deleted.

@@ -10,8 +10,8 @@ use muster_client::{Client, Error as ClientError, ServerStream, api};
 use muster_disk::human_size;
 use muster_folders::outputs::{self, Answer, Gap, Holder, JobNodes, Listing, Node, Row};
 use muster_folders::tree::chunks::Bytes;
+use muster_model::StorageUri;
 use muster_model::annotations::JobOptions;
-use muster_model::{ErrorCode, StorageUri};
 use serde_json::{Value, json};
 
 use super::written;
@@ -242,7 +242,7 @@ pub(crate) async fn has_private_workspace(client: &Client, job: &api::Ref) -> bo
 pub(crate) fn failure(job: &api::Ref, error: outputs::Error) -> Failure {
     match error {
         outputs::Error::Io(error) => error.into(),
-        error => Failure::refused(ErrorCode::NOT_FOUND, format!("{}: {error}", job.name)),
+        error => Failure::not_found(format!("{}: {error}", job.name)),
     }
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use muster_client::{Client, api};
-use muster_model::ErrorCode;
 use muster_outputs::in_place::{Custody, Entry};
 use muster_runs::Description;
 
@@ -88,7 +87,7 @@ pub(crate) async fn check_not_lost(
     match names(&entries, is_lost) {
         Some(names) if entries.iter().all(is_lost) => {
             let message = format!("{names} changed after {name} had ended, and no copy was kept");
-            Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+            Err(Failure::not_found(message))
         }
         _ => Ok(()),
     }

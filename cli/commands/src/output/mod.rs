@@ -29,7 +29,7 @@ pub use progress::Spinner;
 pub(crate) use progress::{SPINNER_DELAY, StatusBar};
 pub use streams::{check_written, has_lost_output, line, print_message, write_stdout};
 pub(crate) use streams::{printable, stderr_is_terminal};
-pub(crate) use tables::{TableOptions, print_table, table_lines, table_of};
+pub(crate) use tables::{TableOptions, print_table, table_lines, table_of, text as cell_text};
 pub use tables::{TextTable, print_rows};
 
 /// Returns a number with its noun, such as `1 file` or `2 files`.

@@ -247,7 +247,7 @@ fn job_row(item: &api::Object, is_wide: bool) -> Vec<String> {
     row
 }
 
-fn text(value: &Value) -> String {
+pub(crate) fn text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => "-".into(),

@@ -13,7 +13,7 @@ pub fn exit_code(end: How) -> Result<ExitCode, Failure> {
     match end {
         How::Code(number) => Ok(code(number)),
         How::Signal(number) => Ok(code(128 + number)),
-        How::NotStarted(reason) => Err(Failure::refused(ErrorCode::NOT_FOUND, reason)),
+        How::NotStarted(reason) => Err(Failure::not_found(reason)),
         How::Gone(reason) => Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, reason)),
     }
 }

@@ -66,7 +66,7 @@ pub(crate) async fn best_trial(
     let status = ExperimentStatus::of(&experiment)?;
     let Some(trial) = status.best_trial() else {
         let message = format!("experiment {name} has no best trial yet; name one of its trials");
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        return Err(Failure::not_found(message));
     };
     print_message(format!("the best trial of {name} is {trial}"));
     Ok(Some(Target { kind: String::new(), name: trial.to_owned() }))
@@ -124,7 +124,7 @@ async fn explain_missing_pod(
     } else {
         format!("notebook {name} has no pod yet; `muster describe notebook/{name}` says why")
     };
-    Ok(Failure::refused(ErrorCode::NOT_FOUND, message))
+    Ok(Failure::not_found(message))
 }
 
 async fn only_pod(client: &Client, global: &Global, service: &Target) -> Result<Target, Failure> {
@@ -135,7 +135,7 @@ async fn only_pod(client: &Client, global: &Global, service: &Target) -> Result<
             inference::fetch(client, global, service).await?;
             let message =
                 format!("service {name} has no replica now; `muster explain isvc/{name}` says why");
-            Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+            Err(Failure::not_found(message))
         }
         pods @ [first, ..] => {
             let message = format!(

@@ -55,10 +55,9 @@ pub(super) async fn verify_upload(
     match muster_copier::verify(upload, committed).await {
         Ok(()) => Ok(None),
         Err(muster_copier::Error::Damaged(damage)) => Ok(Some(damage.to_string())),
-        Err(error) => Err(Failure::refused(
-            ErrorCode::NOT_FOUND,
-            format!("this machine cannot read {upload}: {error}"),
-        )),
+        Err(error) => {
+            Err(Failure::not_found(format!("this machine cannot read {upload}: {error}")))
+        }
     }
 }
 

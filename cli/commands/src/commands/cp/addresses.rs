@@ -14,6 +14,7 @@ use muster_model::{
 use super::progress::Counter;
 use super::{Copied, Location, archives, is_kind};
 use crate::args::Global;
+use crate::cluster::objects::optional;
 use crate::commands::data;
 use crate::commands::model::show::find;
 use crate::connect::connect;
@@ -105,10 +106,8 @@ pub(crate) async fn with_scheme(global: &Global, text: &str) -> Result<String, F
     }
     let run = format!("{name}@{version}");
     if version.parse::<u32>().is_ok() {
-        match client.get(get_request("", namespace, &run)).await {
-            Ok(_) => addresses.push(format!("job://{text}")),
-            Err(error) if error.is_not_found() => {}
-            Err(error) => return Err(error.into()),
+        if optional(client.get(get_request("", namespace, &run)).await)?.is_some() {
+            addresses.push(format!("job://{text}"));
         }
     }
 
@@ -123,7 +122,7 @@ pub(crate) async fn with_scheme(global: &Global, text: &str) -> Result<String, F
         "namespace {namespace} has no model, data set or run {run}; see `muster model list`, \
          `muster data list` and `muster get runs`"
     );
-    Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+    Err(Failure::not_found(message))
 }
 
 impl Stored<'_> {
@@ -195,7 +194,7 @@ impl Stored<'_> {
         let downloaded = muster_models::download_to(self.text, variables, folder.clone()).await;
         downloaded.map_err(|error| {
             let message = format!("{} cannot be fetched: {error}", without_query(self.text));
-            Failure::refused(ErrorCode::NOT_FOUND, message)
+            Failure::not_found(message)
         })?;
 
         let mut copied = Copied::default();

@@ -120,10 +120,9 @@ impl Remote<'_> {
             How::Code(130) | How::Signal(_) => {
                 Err(Failure::usage("the copy was interrupted").with_exit(EXIT_INTERRUPTED))
             }
-            How::Code(127) | How::NotStarted(_) => Err(Failure::refused(
-                ErrorCode::NOT_FOUND,
-                format!("{replica} cannot run sh and tar; use an image that has them"),
-            )),
+            How::Code(127) | How::NotStarted(_) => Err(Failure::not_found(format!(
+                "{replica} cannot run sh and tar; use an image that has them"
+            ))),
             How::Code(_) => {
                 Err(Failure::usage(format!("the copy has failed in {replica}"))
                     .with_exit(EXIT_REFUSED))

@@ -9,7 +9,7 @@ use muster_folders::outputs::{
     self, Area, Download, Downloaded, Gap, Listing, RESTART_COPIES, Rivals, TMP_FOLDER, some_paths,
     with_path,
 };
-use muster_model::{ErrorCode, SourceKind};
+use muster_model::SourceKind;
 use tempfile::TempDir;
 
 use super::Copied;
@@ -166,8 +166,7 @@ pub(super) async fn download_path(
         Err(error @ outputs::Error::NotFound(_))
             if !outputs.nodes.has_copies && path.is_relative() =>
         {
-            let message = format!("{}: {error}; {VOLUME_ADVICE}", job.name);
-            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+            return Err(Failure::not_found(format!("{}: {error}; {VOLUME_ADVICE}", job.name)));
         }
         listing => listing.map_err(|error| failure(job, error))?,
     };
@@ -273,8 +272,7 @@ pub(super) async fn download_claim(
     }
     let listing = match nodes.list_path(path).await {
         Err(outputs::Error::NotFound(path)) => {
-            let message = format!("{path} does not exist in claim {name}");
-            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+            return Err(Failure::not_found(format!("{path} does not exist in claim {name}")));
         }
         listing => listing.map_err(|error| failure(&claim, error))?,
     };
@@ -327,5 +325,5 @@ pub(crate) async fn download_listing(
         counted(downloaded.files, "file"),
         outputs::Error::Incomplete(downloaded.gaps)
     );
-    Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+    Err(Failure::not_found(message))
 }

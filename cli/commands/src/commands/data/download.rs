@@ -9,7 +9,6 @@ use muster_folders::outputs::{StagingDirectory, require_room};
 use muster_folders::sets::{Access, Index, Receiver};
 use muster_folders::tree::chunks::{ChunkReader, read_stream};
 use muster_kinds::models::Catalog;
-use muster_model::ErrorCode;
 
 use super::refused;
 use crate::args::Global;
@@ -51,7 +50,7 @@ pub(crate) async fn download(
         let copied = (receiver.files, receiver.bytes);
         if receiver.files == 0 && !root.join(path).exists() {
             let message = format!("{name}@{version} has no file or folder {path}");
-            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+            return Err(Failure::not_found(message));
         }
 
         require_room(to, receiver.bytes)?;

@@ -130,7 +130,7 @@ impl<'a> Wanted<'a> {
             "namespace {} has no {} on {place}; `muster disk --cluster -o wide` lists the data",
             self.namespace, self.name
         );
-        Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+        Err(Failure::not_found(message))
     }
 
     fn only_one(

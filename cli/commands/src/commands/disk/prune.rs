@@ -13,6 +13,7 @@ use serde_json::json;
 use super::args::Prune;
 use crate::args::{Format, Global};
 use crate::cluster::deletion::Selected;
+use crate::cluster::objects::optional;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::jobs::outputs::{self, Outputs};
@@ -212,10 +213,8 @@ async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Pruned, 
 
     let api::Ref { kind, namespace, name, uid } = job.clone();
     let request = api::DeleteRequest { kind, namespace, name, uid, ..Default::default() };
-    match client.delete(request).await {
-        Err(error) if !error.is_not_found() => Err(error.into()),
-        _ => Ok(Pruned { outcome: Outcome::Deleted, only_copies }),
-    }
+    optional(client.delete(request).await)?;
+    Ok(Pruned { outcome: Outcome::Deleted, only_copies })
 }
 
 /// Returns `None` only if it is certain that the nodes have the only copy of none of the run's files.

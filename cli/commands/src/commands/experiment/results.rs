@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::cluster::objects::parse_all;
 use crate::exit::Failure;
+use crate::target::list_of;
 
 /// The results of an experiment, computed as for the web page.
 pub(crate) struct Results(ExperimentResults);
@@ -25,10 +26,8 @@ impl Results {
     /// Fetches the trials of an experiment.
     pub(crate) async fn fetch(client: &Client, experiment: &Value) -> Result<Self, Failure> {
         let request = api::ListRequest {
-            kind: "trials".into(),
-            namespace: experiment.namespace().unwrap_or_default().into(),
             selector: format!("katib.kubeflow.org/experiment={}", experiment.name()),
-            ..api::ListRequest::default()
+            ..list_of("trials", experiment.namespace().unwrap_or_default())
         };
         let mut trials = parse_all(&client.list(request).await?.items)?;
         // The trials of an earlier experiment of this name may not have been deleted yet.

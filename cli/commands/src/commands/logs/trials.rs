@@ -7,7 +7,6 @@ use std::time::Duration;
 use muster_client::{Client, api};
 use muster_kinds::ResourceStatus as _;
 use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
-use muster_model::ErrorCode;
 use tokio::task::JoinSet;
 
 use super::args::Logs;
@@ -88,7 +87,7 @@ pub(super) async fn logs(
     }
     if readers.unread > 0 {
         let message = format!("{name}: {} could not be read", counted(readers.unread, "log"));
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        return Err(Failure::not_found(message));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -71,7 +71,7 @@ pub(super) async fn run(global: &Global, args: &AddVersion) -> Result<(), Failur
     }
     let Some(number) = reply.numbers.first().map(u32::to_string) else {
         let message = format!("the new version is gone; see `muster model list {name}`");
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        return Err(Failure::not_found(message));
     };
 
     let mut model = if reply.expects_copy {

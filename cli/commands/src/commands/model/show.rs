@@ -6,17 +6,16 @@ use muster_kinds::models::{
     Catalog, CopyState, DataSetStatus, ModelCopies, ModelSpec, ModelVersion, NodeCopy,
     VersionMetric, VersionOrigin,
 };
-use muster_model::ErrorCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global};
 use crate::cluster::objects;
+use crate::cluster::objects::find_in;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::json::decode;
 use crate::output::{TextTable, line, print_field, print_message, print_rows, print_value};
-use crate::target::get_request;
 
 /// How many metrics a row of the table has, unless it is wide.
 const MAX_METRICS_SHOWN: usize = 3;
@@ -54,7 +53,7 @@ impl StoredModel {
                 "{name}@{wanted} does not exist; `muster {} list {name}` shows what does",
                 self.kind.command()
             );
-            Failure::refused(ErrorCode::NOT_FOUND, message)
+            Failure::not_found(message)
         })
     }
 
@@ -180,11 +179,7 @@ pub(crate) async fn find(
     namespace: &str,
     name: &str,
 ) -> Result<Option<StoredModel>, Failure> {
-    match client.get(get_request(catalog.resource(), namespace, name)).await {
-        Ok(object) => Ok(Some(decode(&object.json)?)),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+    find_in(client, catalog.resource(), namespace, name).await
 }
 
 pub(crate) async fn fetch(
@@ -199,7 +194,7 @@ pub(crate) async fn fetch(
             "namespace {namespace} has no {catalog} {name}; `muster {} list` shows its {catalog}s",
             catalog.command()
         );
-        Failure::refused(ErrorCode::NOT_FOUND, message)
+        Failure::not_found(message)
     })
 }
 
@@ -273,7 +268,7 @@ pub(crate) async fn show(
         None => model.spec.versions.last().ok_or_else(|| {
             let message =
                 format!("{name} has no versions; `muster {} add` stores one", catalog.command());
-            Failure::refused(ErrorCode::NOT_FOUND, message)
+            Failure::not_found(message)
         })?,
     };
 

@@ -140,7 +140,7 @@ fn local_port(global: &Global, client: &Client) -> Result<Option<u16>, Failure> 
 fn failure(status: &Status) -> Failure {
     match status.code() {
         Code::PermissionDenied => Failure::refused(ErrorCode::PERMISSION_DENIED, status.message()),
-        Code::NotFound => Failure::refused(ErrorCode::NOT_FOUND, status.message()),
+        Code::NotFound => Failure::not_found(status.message()),
         _ => Failure::unreachable(ErrorCode::NO_COORDINATOR, status.message()),
     }
 }

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use super::args::Mlflow;
 use crate::args::Global;
-use crate::cluster::submit::{ApplyOptions, refused, submit};
+use crate::cluster::submit::{ApplyOptions, submit_accepted};
 use crate::commands::wait;
 use crate::connect::{connect_or_start, data_dir};
 use crate::exit::Failure;
@@ -44,10 +44,7 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
     let folder = data_dir(global)?.join(NAME).to_string_lossy().into_owned();
     let address = format!("http://127.0.0.1:{}", args.port);
     let manifest = manifest(&folder, &address, args.port)?;
-    let reply = submit(&client, &manifest, &global.namespace, ApplyOptions::default()).await?;
-    if !reply.refused.is_empty() {
-        return Err(refused(&manifest, &reply.refused));
-    }
+    submit_accepted(&client, &manifest, &global.namespace, ApplyOptions::default()).await?;
 
     let job = Target { kind: "jobs.batch".into(), name: NAME.into() };
     wait::until_running(&client, &global.namespace, &job).await?;
@@ -130,12 +127,9 @@ fn manifest(folder: &str, address: &str, port: u16) -> Result<Manifest, Failure>
         },
     });
 
-    Ok(Manifest {
-        name: NAME.into(),
-        bytes: json!({"apiVersion": "v1", "kind": "List", "items": [settings, server]})
-            .to_string()
-            .into_bytes(),
-        directory: std::env::current_dir()?,
-        folder: None,
-    })
+    Ok(Manifest::of(
+        NAME.into(),
+        &json!({"apiVersion": "v1", "kind": "List", "items": [settings, server]}),
+        std::env::current_dir()?,
+    ))
 }

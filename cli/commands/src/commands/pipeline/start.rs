@@ -15,7 +15,7 @@ use super::code::Timing;
 use super::compile::compile;
 use super::{code, dry_run, follow, upload, volumes};
 use crate::args::{Format, Global};
-use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::cluster::submit::{ApplyOptions, show_warnings, submit_accepted};
 use crate::connect::connect_or_start;
 use crate::exit::Failure;
 use crate::files::{self, Manifest};
@@ -166,17 +166,9 @@ pub(crate) async fn apply(
     object: &Value,
     options: ApplyOptions,
 ) -> Result<api::Applied, Failure> {
-    let manifest = Manifest {
-        name: file.name.clone(),
-        bytes: object.to_string().into_bytes(),
-        // Steps run in their own directories, so no submit directory is needed.
-        directory: PathBuf::new(),
-        folder: None,
-    };
-    let reply = submit(client, &manifest, &global.namespace, options).await?;
-    if !reply.refused.is_empty() {
-        return Err(refused(&manifest, &reply.refused));
-    }
+    // Steps run in their own directories, so no submit directory is needed.
+    let manifest = Manifest::of(file.name.clone(), &object, PathBuf::new());
+    let reply = submit_accepted(client, &manifest, &global.namespace, options).await?;
     if !options.dry_run {
         reply.applied.iter().for_each(show_warnings);
     }

@@ -18,6 +18,7 @@ use crate::cluster::objects;
 use crate::cluster::submit::ApplyOptions;
 use crate::exit::Failure;
 use crate::output::{line, print_value};
+use crate::target::list_of;
 
 const PIPELINES: &str = "pipelines.pipelines.kubeflow.org";
 
@@ -114,11 +115,7 @@ async fn find_pipeline(
     global: &Global,
     display_name: &str,
 ) -> Result<Option<api::Ref>, Failure> {
-    let request = api::ListRequest {
-        kind: PIPELINES.into(),
-        namespace: global.namespace.clone(),
-        ..api::ListRequest::default()
-    };
+    let request = list_of(PIPELINES, &global.namespace);
     let listed = client.list(request).await?.items;
     let references: Vec<api::Ref> = listed.into_iter().filter_map(|item| item.r#ref).collect();
     let named = |name: &str| references.iter().find(|reference| reference.name == name).cloned();
@@ -131,7 +128,7 @@ pub(super) async fn download(global: &Global, reference: &str) -> Result<Vec<u8>
     let client = start::connect(global).await?;
     let Some(pipeline) = find_pipeline(&client, global, name).await? else {
         let message = format!("pipeline {name:?} not found; `muster get pipeline` lists them");
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        return Err(Failure::not_found(message));
     };
 
     let versions = versions(&client, global, &pipeline.name).await?;
@@ -143,7 +140,7 @@ pub(super) async fn download(global: &Global, reference: &str) -> Result<Vec<u8>
     let Some(version) = newest else {
         let names: Vec<&str> = versions.iter().map(version_name).collect();
         let message = format!("pipeline {name:?} has no such version; its versions are {names:?}");
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        return Err(Failure::not_found(message));
     };
 
     let spec = &version["spec"];

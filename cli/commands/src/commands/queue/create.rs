@@ -19,6 +19,7 @@ use crate::cluster::submit::{ApplyOptions, outcome_word};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{line, print_message, print_value};
+use crate::target::reference_to;
 
 /// The cohort of a new queue.
 const DEFAULT_COHORT: &str = "shared";
@@ -65,12 +66,7 @@ pub(super) async fn create(
         |local: &Value| local.name() == local_queue.name() && local["spec"]["clusterQueue"] == name;
     let mut unchanged = None;
     if locals.iter().any(is_stored) {
-        unchanged = Some(api::Ref {
-            kind: "LocalQueue".into(),
-            namespace: namespace.into(),
-            name: local_queue.name().into(),
-            ..api::Ref::default()
-        });
+        unchanged = Some(reference_to("LocalQueue", namespace, local_queue.name()));
     } else {
         manifests.push(local_queue);
     }

@@ -60,7 +60,7 @@ pub(super) async fn prepare(client: &Client, job: api::Ref) -> Result<EarlierRun
                  PROGRAM` takes a checkpoint folder, and a run without --resume starts from the \
                  beginning"
         );
-        Failure::refused(ErrorCode::NOT_FOUND, message)
+        Failure::not_found(message)
     };
     fetch_existing(client, &job).await?.ok_or_else(missing)?;
 
@@ -78,7 +78,7 @@ pub(super) async fn prepare(client: &Client, job: api::Ref) -> Result<EarlierRun
             "{name} has no checkpoint to resume from; a program saves them with \
                  muster.checkpoint(), and a run without --resume starts from the beginning"
         );
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        return Err(Failure::not_found(message));
     }
 
     Ok(run)

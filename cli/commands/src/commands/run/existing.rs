@@ -7,6 +7,7 @@ use muster_runs::replacement::Start;
 use super::node_files;
 use crate::args::Global;
 use crate::cluster::deletion;
+use crate::cluster::objects::optional;
 use crate::exit::Failure;
 use crate::jobs::outputs::has_private_workspace;
 use crate::jobs::training;
@@ -41,11 +42,7 @@ pub(super) async fn fetch_existing(
     job: &api::Ref,
 ) -> Result<Option<api::Object>, Failure> {
     let request = get_request(&job.kind, &job.namespace, &job.name);
-    let object = match client.get(request).await {
-        Ok(object) => object,
-        Err(error) if error.is_not_found() => return Ok(None),
-        Err(error) => return Err(error.into()),
-    };
+    let Some(object) = optional(client.get(request).await)? else { return Ok(None) };
     if object.summary.as_ref().is_some_and(|summary| summary.deleting) {
         deletion::wait_until_gone(client, job).await?;
         return Ok(None);

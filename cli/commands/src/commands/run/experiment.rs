@@ -11,8 +11,8 @@ use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
 use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
 use muster_kinds::{ResourceStatus, parse_documents};
+use muster_model::ObjectMeta;
 use muster_model::annotations::JobOptions;
-use muster_model::{ErrorCode, ObjectMeta};
 use serde_json::Value;
 
 use self::earlier::Earlier;
@@ -22,7 +22,9 @@ use super::argument_order;
 use super::node_files::{self, namespace_option};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
-use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
+use crate::cluster::submit::{
+    ApplyOptions, is_bad_manifest, refused, show_warnings, submit, submit_accepted,
+};
 use crate::cluster::watch::Watch;
 use crate::commands::cp;
 use crate::commands::experiment::results::Results;
@@ -32,8 +34,8 @@ use crate::jobs::outputs;
 use crate::json::decode;
 use crate::output::{Spinner, line, print_message, print_value, printable, stderr_is_terminal};
 use crate::project::{fetched, written};
-use crate::target::Target;
 use crate::target::is_job;
+use crate::target::{Target, watch_of};
 
 /// Without a terminal, progress is printed at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -122,10 +124,8 @@ pub(super) async fn run(
     let mut warned: Vec<String> = Vec::new();
     for manifest in manifests {
         make_way(client, global, manifest).await?;
-        let reply = submit(client, manifest, &global.namespace, ApplyOptions::default()).await?;
-        if !reply.refused.is_empty() {
-            return Err(refused(manifest, &reply.refused));
-        }
+        let reply =
+            submit_accepted(client, manifest, &global.namespace, ApplyOptions::default()).await?;
         reply.applied.iter().for_each(show_warnings);
         warned.extend(reply.applied.iter().flat_map(|applied| applied.warnings.clone()));
         let applied = reply.applied.into_iter().filter_map(|applied| applied.r#ref);
@@ -320,12 +320,7 @@ async fn follow(
     experiment: &api::Ref,
     warned: &[String],
 ) -> Result<Value, Failure> {
-    let request = api::WatchRequest {
-        kind: EXPERIMENTS.into(),
-        namespace: experiment.namespace.clone(),
-        name: experiment.name.clone(),
-        ..api::WatchRequest::default()
-    };
+    let request = watch_of(EXPERIMENTS, &experiment.namespace, &experiment.name);
 
     let spinner = Spinner::start(&format!("{}: Ctrl-C leaves it running", experiment.name));
     let mut last_progress = String::new();
@@ -338,8 +333,7 @@ async fn follow(
     loop {
         let event = watch.next().await?;
         if event.r#type() == Type::Deleted || (event.r#type() == Type::Synced && watch.is_empty()) {
-            let message = format!("{} was deleted", experiment.name);
-            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+            return Err(Failure::not_found(format!("{} was deleted", experiment.name)));
         }
 
         let Some(object) = event.object else { continue };

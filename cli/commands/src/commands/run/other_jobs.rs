@@ -210,7 +210,7 @@ impl Resolver<'_> {
                      job://{label}:/in` gives its files to a new run, and a run without --resume \
                      starts from the beginning"
                 );
-                return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+                return Err(Failure::not_found(message));
             }
         };
         args.program.name.get_or_insert_with(|| run.summary().name.clone());
@@ -226,9 +226,9 @@ fn is_working_directory(args: &Run, run: &SlurmRun) -> Result<bool, Failure> {
 }
 
 async fn fetch(client: &Client, run: &SlurmRun) -> Result<EarlierRun, Failure> {
-    earlier_run::fetch(client, run.job()).await?.ok_or_else(|| {
-        Failure::refused(ErrorCode::NOT_FOUND, format!("{} has been deleted", run.label()))
-    })
+    earlier_run::fetch(client, run.job())
+        .await?
+        .ok_or_else(|| Failure::not_found(format!("{} has been deleted", run.label())))
 }
 
 /// Returns a copy of the file or folder that `address` names. The runs and services that read the

@@ -17,7 +17,7 @@ use muster_host::installed::{SearchPath, python_at};
 use muster_launch::repetition::{self, Repetition};
 use muster_model::annotations::{FOLDER, JobOptions, RUN, WORKSPACE, Workspace};
 use muster_model::run_record::{Code, LeftOut, Python, RunRecord, SoftwareSource};
-use muster_model::{ErrorCode, MetaField, ObjectMeta, RELATIVE_TARGET, RunNumber};
+use muster_model::{MetaField, ObjectMeta, RELATIVE_TARGET, RunNumber};
 use muster_runs::configuration::initial_checkpoints;
 use muster_slurm::Allocation;
 use serde_json::Value;
@@ -181,7 +181,7 @@ fn check_record(record: &RunRecord) -> Result<(), Failure> {
         None => "your own copy of the code".to_owned(),
     };
     let message = format!("{reason}, so it cannot be repeated; run it again from {place}");
-    Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+    Err(Failure::not_found(message))
 }
 
 /// Describes the code of only the run's directory.
@@ -318,12 +318,7 @@ async fn create(
     let _lock = rerun::lock_names(global).await?;
     let mut number = 1;
     loop {
-        let manifest = Manifest {
-            name: format!("the job {name}"),
-            bytes: document.to_string().into_bytes(),
-            directory: PathBuf::new(),
-            folder: None,
-        };
+        let manifest = Manifest::of(format!("the job {name}"), &document, PathBuf::new());
         // Unlike in other submissions, the virtual environment of this shell must not count.
         let request = api::ApplyRequest {
             manifest: manifest.bytes.clone(),

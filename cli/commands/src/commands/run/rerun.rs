@@ -276,12 +276,8 @@ async fn save_output(
 }
 
 pub(super) fn manifest(training: &TrainingSpec) -> Manifest {
-    Manifest {
-        name: format!("the job {}", training.name),
-        bytes: training.manifest().to_string().into_bytes(),
-        directory: training.directory.clone().into(),
-        folder: None,
-    }
+    let name = format!("the job {}", training.name);
+    Manifest::of(name, &training.manifest(), training.directory.clone().into())
 }
 
 /// Classifies the job that holds a name.

@@ -26,7 +26,7 @@ use super::refusals::with_flags;
 use super::resume_target::Search;
 use super::{earlier_run, outdated, rerun, saved_run, script};
 use crate::args::Global;
-use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit, submit_accepted};
 use crate::cluster::workspace::manifests::{annotate, starts_jobs};
 use crate::cluster::workspace::{self, Request};
 use crate::exit::Failure;
@@ -35,7 +35,7 @@ use crate::jobs::training::{self, Checkpoint};
 use crate::jobs::{findings, reopen};
 use crate::json::decode;
 use crate::output::print_message;
-use crate::target::job_kind;
+use crate::target::{job_kind, reference_to};
 
 const UPDATE: ApplyOptions =
     ApplyOptions { create_only: false, update_only: true, replace: false, dry_run: false };
@@ -207,10 +207,8 @@ pub(super) async fn manifests(
 
     let mut jobs = Vec::new();
     for manifest in &updates {
-        let reply = submit(client, manifest, &global.namespace, ApplyOptions::default()).await?;
-        if !reply.refused.is_empty() {
-            return Err(refused(manifest, &reply.refused));
-        }
+        let reply =
+            submit_accepted(client, manifest, &global.namespace, ApplyOptions::default()).await?;
         reply.applied.iter().for_each(show_warnings);
         jobs.extend(jobs_of(reply.applied));
     }
@@ -222,12 +220,11 @@ pub(super) async fn manifests(
 }
 
 fn job_of(document: &Value, global: &Global) -> Option<api::Ref> {
-    Some(api::Ref {
-        kind: job_kind(document)?.to_owned(),
-        namespace: document.namespace().unwrap_or(&global.namespace).to_owned(),
-        name: document.given_name()?.to_owned(),
-        ..api::Ref::default()
-    })
+    Some(reference_to(
+        job_kind(document)?,
+        document.namespace().unwrap_or(&global.namespace),
+        document.given_name()?,
+    ))
 }
 
 /// Tells the user how to continue a run that has just failed or was interrupted.

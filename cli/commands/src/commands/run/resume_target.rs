@@ -8,7 +8,7 @@ use muster_client::{Client, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::shell::shell_line;
 use muster_model::secrets::{asterisks, without_secrets};
-use muster_model::{ErrorCode, ObjectMeta, RunNumber};
+use muster_model::{ObjectMeta, RunNumber};
 use muster_runs::configuration::Configuration;
 use muster_runs::earlier::{EarlierRun, is_name_of};
 use muster_runs::resumption::{Candidates, Decision, Doubt, Place, ResumeTarget};
@@ -75,7 +75,7 @@ impl<'a> Search<'a> {
                 "--resume: {name} has no checkpoint that Muster knows; `muster run --from {name}` \
                  repeats it, and `--volume job://{name}:/in` gives its files to a new run"
             );
-            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+            return Err(Failure::not_found(message));
         };
         Ok(ResumeTarget::Saved(self.saved_checkpoints(run, &latest.name).await?))
     }
@@ -150,7 +150,7 @@ impl<'a> Search<'a> {
              `muster get` lists the jobs, --resume PATH names a folder, and a run without --resume \
              starts from the beginning"
         );
-        Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+        Err(Failure::not_found(message))
     }
 
     async fn of_program(&self) -> Result<ResumeTarget, Failure> {
@@ -188,7 +188,7 @@ impl<'a> Search<'a> {
                 "--resume: {name} has no pin or step {word}; `muster checkpoints ls {name}` lists \
                  them"
             );
-            return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+            return Err(Failure::not_found(message));
         };
 
         let mut saved = self.saved_checkpoints(&run, &wanted.name).await?;
@@ -219,7 +219,7 @@ impl<'a> Search<'a> {
                 "--resume: this machine does not see the checkpoints of {name}, or they are another \
                  user's; run the command on a machine that does, or copy {wanted} and name the copy"
             );
-            Failure::refused(ErrorCode::NOT_FOUND, message)
+            Failure::not_found(message)
         })
     }
 
@@ -234,7 +234,7 @@ impl<'a> Search<'a> {
                     "there is no run of {program} from {directory} to resume; `muster get` lists \
                      the jobs, --resume RUN names one, and --resume PATH a checkpoint folder"
                 );
-                Err(Failure::refused(ErrorCode::NOT_FOUND, message))
+                Err(Failure::not_found(message))
             }
         }
     }

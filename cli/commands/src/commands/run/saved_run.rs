@@ -25,6 +25,7 @@ use crate::exit::Failure;
 use crate::jobs::{reopen, training};
 use crate::json::decode;
 use crate::output::print_message;
+use crate::target::reference_to;
 
 /// Where the checkpoints are in the nodes' copy of the working directory, if they are sent.
 const SENT_FOLDER: &str = ".muster-resume";
@@ -70,12 +71,11 @@ async fn stopped_job(
     let latest = run.latest();
     let Some((name, _)) = latest.job() else { return Ok(None) };
     let known = latest.description.as_ref();
-    let job = api::Ref {
-        kind: known.map_or(PROGRAM_KIND, |known| &known.kind).to_owned(),
-        namespace: known.map_or(&global.namespace, |known| &known.namespace).clone(),
-        name: name.to_owned(),
-        ..api::Ref::default()
-    };
+    let job = reference_to(
+        known.map_or(PROGRAM_KIND, |known| &known.kind),
+        known.map_or(&global.namespace, |known| &known.namespace),
+        name,
+    );
 
     let Some(object) = fetch_existing(client, &job).await? else { return Ok(None) };
     if !run.is_of_job(decode::<Value>(&object.json)?.uid()) {

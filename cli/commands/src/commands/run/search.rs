@@ -86,12 +86,11 @@ pub(super) async fn run(
         name = format!("{stem}-{number}");
     };
 
-    let manifest = Manifest {
-        name: format!("the search {name}"),
-        bytes: search.manifest(&name, training).to_string().into_bytes(),
-        directory: training.directory.clone().into(),
-        folder: None,
-    };
+    let manifest = Manifest::of(
+        format!("the search {name}"),
+        &search.manifest(&name, training),
+        training.directory.clone().into(),
+    );
 
     if let Some(earlier) = earlier {
         let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };

@@ -80,7 +80,7 @@ impl Model {
                     "{text} does not exist; for a file that a job wrote on its node, write \
                      JOB:{text}"
                 );
-                return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+                return Err(Failure::not_found(message));
             }
             Address::Path(job) => format!("checkpoint://{job}"),
         };
@@ -142,14 +142,14 @@ impl Model {
                 let text = format!(
                     "{error}; for the stored model, write {job}@VERSION, such as {job}@{number}"
                 );
-                return Err(Failure::refused(ErrorCode::NOT_FOUND, text));
+                return Err(Failure::not_found(text));
             }
             if error.is_not_found() && ["list", "ls", "status"].contains(&job) {
                 let text = format!(
                     "there is no job \"{job}\" to serve; to list the services, \
                      run `muster get inferenceservices`"
                 );
-                return Err(Failure::refused(ErrorCode::NOT_FOUND, text));
+                return Err(Failure::not_found(text));
             }
             return Err(error.into());
         }

@@ -51,9 +51,7 @@ impl Predictor {
             return Err(Failure::usage(text));
         }
 
-        let unreadable = |error| {
-            Failure::refused(ErrorCode::NOT_FOUND, format!("cannot read {}: {error}", args.model))
-        };
+        let unreadable = |error| Failure::not_found(format!("cannot read {}: {error}", args.model));
         let source = fs::read(&args.model).map_err(unreadable)?;
         let path = fs::canonicalize(&args.model)?;
         let mut directory = fs::canonicalize(".")?;

@@ -15,7 +15,7 @@ use crate::cluster::objects::{find, request};
 use crate::exit::{EXIT_REFUSED, Failure};
 use crate::output::{line, print_message, print_value};
 use crate::prompt;
-use crate::target::Target;
+use crate::target::{Target, reference_to};
 
 /// What the deletion of a team does to its namespace.
 enum Namespace {
@@ -35,10 +35,8 @@ impl Namespace {
             return Ok(Self::Kept);
         }
         Ok(Self::Deleted(api::Ref {
-            kind: "Namespace".into(),
-            namespace: String::new(),
-            name: team.to_owned(),
             uid: namespace.uid().to_owned(),
+            ..reference_to("Namespace", "", team)
         }))
     }
 }

@@ -20,7 +20,7 @@ async fn bindings(client: &Client, team: &str) -> Result<Vec<Value>, Failure> {
     let bindings = parse_all(&objects::list(client, BINDINGS, team).await?)?;
     if team.is_empty() || bindings.iter().all(|binding| binding.name() != OWNER_BINDING) {
         let message = format!("there is no team {team:?}; `muster team list` shows the teams");
-        return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
+        return Err(Failure::not_found(message));
     }
     Ok(bindings)
 }

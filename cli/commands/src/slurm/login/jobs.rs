@@ -4,7 +4,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_client::api;
-use muster_model::ErrorCode;
 use muster_slurm::{Allocation, JobDirectory, JobKey, JobRun, JobState, Queue, Summaries};
 
 use super::names::Name;
@@ -15,6 +14,7 @@ use crate::exit::Failure;
 use crate::login::Login;
 use crate::output::print_message;
 use crate::runs::Run;
+use crate::target::reference_to;
 
 /// How many summaries are read at a time. Each takes round trips to the file server of the home.
 const READING_THREADS: usize = 8;
@@ -171,7 +171,6 @@ impl Allocations {
         key: JobKey,
         number: u32,
     ) -> Result<Found, Failure> {
-        let not_found = |message| Failure::refused(ErrorCode::NOT_FOUND, message);
         let mut jobs = self.jobs(Some(key))?;
         jobs.sort_by_key(|job| std::cmp::Reverse(job.summaries.updated_ms));
         for job in &jobs {
@@ -183,13 +182,15 @@ impl Allocations {
 
         let Some(job) = jobs.first() else {
             let message = format!("Slurm job {key} has no runs; `muster get runs` lists all");
-            return Err(not_found(message));
+            return Err(Failure::not_found(message));
         };
         let runs = job.runs(namespace).map(|run| Found::of_run(job, run).label());
         let others = Vec::from_iter(runs).join(", ");
         let others = if others.is_empty() { "no runs" } else { &others };
         let wanted = job.directory.run_name(name, number);
-        Err(not_found(format!("{wanted} not found in namespace {namespace}; its job has {others}")))
+        Err(Failure::not_found(format!(
+            "{wanted} not found in namespace {namespace}; its job has {others}"
+        )))
     }
 
     /// Finds `NAME` or `NAME@NUMBER` in the Slurm job of this process.
@@ -217,11 +218,7 @@ impl Allocations {
 fn listed(directory: &JobDirectory, run: &JobRun) -> Run {
     let record = run.summary.clone();
     let label = directory.run_name(&record.name, run.number());
-    let job = api::Ref {
-        kind: record.kind.clone(),
-        namespace: run.namespace.clone(),
-        name: label.clone(),
-        uid: record.uid.clone(),
-    };
+    let job =
+        api::Ref { uid: record.uid.clone(), ..reference_to(&record.kind, &run.namespace, &label) };
     Run { record, job: Some(job), log: None, label: Some(label) }
 }

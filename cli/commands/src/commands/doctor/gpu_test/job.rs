@@ -173,12 +173,8 @@ impl Runner<'_> {
             worker["template"].set_annotation(WARM, "false");
         }
 
-        let manifest = Manifest {
-            name: format!("the job {}", training.name),
-            bytes: job.to_string().into_bytes(),
-            directory: training.directory.into(),
-            folder: None,
-        };
+        let manifest =
+            Manifest::of(format!("the job {}", training.name), &job, training.directory.into());
         let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
         let reply = submit(self.client, &manifest, self.namespace, options).await?;
         reply.applied.iter().for_each(show_warnings);

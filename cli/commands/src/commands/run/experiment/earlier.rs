@@ -10,6 +10,7 @@ use super::status::{has_ended, job_of};
 use crate::args::Global;
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::cluster::objects;
+use crate::cluster::objects::optional;
 use crate::commands::experiment::results::Results;
 use crate::commands::run::node_files;
 use crate::exit::Failure;
@@ -30,11 +31,7 @@ impl Earlier {
         name: &str,
     ) -> Result<Option<Self>, Failure> {
         let request = get_request(EXPERIMENTS, namespace, name);
-        let found = match client.get(request).await {
-            Ok(found) => found,
-            Err(error) if error.is_not_found() => return Ok(None),
-            Err(error) => return Err(error.into()),
-        };
+        let Some(found) = optional(client.get(request).await)? else { return Ok(None) };
 
         let object = objects::parse(&found)?;
         Ok(Some(Self {
