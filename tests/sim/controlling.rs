@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use muster_controllers::{
-    Concern, Controller, Experiments, Manager, Namespaces, Outcome, Runs, Task, Trials, View,
+    Concern, Controller, Experiments, Manager, Namespaces, Outcome, Reconciled, Runs, Task, Trials,
+    View,
 };
 use muster_coordinator_core::{Outcome as Decided, Refused};
 use muster_model::{JobKey, JobKind, JobName, Millis, Namespace, ObjectKey, Timestamp, Uid};
@@ -187,19 +188,19 @@ impl Controller for Series {
         SERIES
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
         let created_count = created_count(view.object.status.as_deref());
         let is_live = |id| view.state.status(id).is_some_and(|status| !status.phase.is_final());
         let owned = view.state.owned(&view.object.uid);
         let live =
             owned.filter(|thing| matches!(thing, muster_state::Owned::Job(id) if is_live(*id)));
         if created_count == JOBS_PER_SERIES || live.count() >= MAX_PARALLEL_JOBS {
-            return Outcome::default();
+            return Ok(Outcome::default());
         }
         let create = vec![job(view.key, &view.object.uid, created_count)];
         let step =
             Step { create, status: Some((created_count + 1).to_string()), ..Step::default() };
-        Outcome { step, ..Outcome::default() }
+        Ok(Outcome { step, ..Outcome::default() })
     }
 }
 

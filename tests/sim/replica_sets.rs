@@ -2,7 +2,7 @@
 //! up, down, and to zero.
 
 use muster_controllers::replica_set::{self, Replacement, ReplicaSet};
-use muster_controllers::{Controller, Outcome, View};
+use muster_controllers::{Controller, Outcome, Reconciled, View};
 use muster_model::service::Endpoint;
 use muster_model::{Millis, ObjectKey, Timestamp};
 use muster_state::{Object, State};
@@ -56,7 +56,7 @@ impl Controller for Services {
         RESOURCE
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
         let completed = completed(view.object);
         let stage = stage(view.object);
         let template = json!({"spec": {
@@ -102,7 +102,7 @@ impl Controller for Services {
             }
         }
 
-        outcome
+        Ok(outcome)
     }
 }
 

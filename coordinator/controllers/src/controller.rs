@@ -29,7 +29,18 @@ pub trait Controller: Send + Sync {
 
     /// Decides what to do about an object. Called after every change to the object or its
     /// dependents, when an answer arrives, and at the requested wake-up time.
-    fn reconcile(&self, view: &View<'_>) -> Outcome;
+    ///
+    /// # Errors
+    /// A stored manifest or status does not parse.
+    fn reconcile(&self, view: &View<'_>) -> Reconciled;
+}
+
+/// The result of a reconciliation. After an error the object gets one warning and stays as it is.
+pub type Reconciled = Result<Outcome, UnreadableStatus>;
+
+/// Returns the key of a stored object.
+pub(crate) fn object_key(resource: &str, namespace: &str, name: impl Into<String>) -> ObjectKey {
+    ObjectKey { resource: resource.into(), namespace: namespace.into(), name: name.into() }
 }
 
 /// The input of a reconcile.

@@ -31,7 +31,7 @@ use muster_state::{Owned, State, Step};
 use muster_tuning::Search;
 use serde_json::Value;
 
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View};
 use crate::folder_owners::{DIGEST_PREFIX, digests_in};
 use crate::trials::{metric_of, objective_curves};
 use error::StartError;
@@ -90,16 +90,13 @@ impl Controller for Experiments {
         EXPERIMENTS
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
-        match (view.manifest(), view.spec()) {
-            _ if view.object.deleting.is_some() => Outcome::finished(),
-            (Ok(manifest), Ok(spec)) => {
-                let waits = self.waits.as_ref();
-                let experiment = Experiment { view, object: &manifest.0, spec: &spec, waits };
-                experiment.reconcile().unwrap_or_else(|error| view.report_unreadable(&error))
-            }
-            (Err(error), _) | (_, Err(error)) => view.report_unreadable(&error),
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
+        if view.object.deleting.is_some() {
+            return Ok(Outcome::finished());
         }
+        let (manifest, spec) = (view.manifest()?, view.spec()?);
+        Experiment { view, object: &manifest.0, spec: &spec, waits: self.waits.as_ref() }
+            .reconcile()
     }
 }
 

@@ -43,7 +43,7 @@ mod trials;
 mod versions;
 mod warnings;
 
-pub use controller::{Controller, Outcome, View};
+pub use controller::{Controller, Outcome, Reconciled, View};
 pub use experiments::{Experiments, WaitReasons};
 pub use jobs::{
     creation, has_default_queue, is_held, known_pod_defaults, known_pod_groups, known_runtimes,

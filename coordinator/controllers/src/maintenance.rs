@@ -4,7 +4,7 @@ use muster_kinds::timestamp;
 use muster_model::maintenance::MAINTENANCE_WINDOWS;
 use muster_state::{Owned, Step};
 
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View};
 
 /// The controller of maintenance windows.
 #[derive(Debug)]
@@ -15,14 +15,11 @@ impl Controller for MaintenanceWindows {
         MAINTENANCE_WINDOWS
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let manifest = match view.manifest() {
-            Ok(manifest) => manifest,
-            Err(error) => return view.report_unreadable(&error),
-        };
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
+        let manifest = view.manifest()?;
 
         let end = manifest.0["spec"]["end"].as_str().and_then(timestamp);
-        match end {
+        Ok(match end {
             Some(end) if end > view.now => Outcome { wake: Some(end), ..Outcome::default() },
             Some(_) if view.object.deleting.is_none() => {
                 let step =
@@ -30,6 +27,6 @@ impl Controller for MaintenanceWindows {
                 Outcome { step, ..Outcome::default() }
             }
             _ => Outcome::finished(),
-        }
+        })
     }
 }

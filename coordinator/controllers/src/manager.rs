@@ -447,7 +447,7 @@ impl Manager {
         };
 
         let tracked = self.objects.entry(key.clone()).or_default();
-        let outcome = controller.reconcile(&View {
+        let view = View {
             state,
             key,
             object,
@@ -456,7 +456,9 @@ impl Manager {
             refused: tracked.refused.as_ref(),
             now,
             cache: &tracked.cache,
-        });
+        };
+        let outcome =
+            controller.reconcile(&view).unwrap_or_else(|error| view.report_unreadable(&error));
         if outcome.finished {
             tracked.cache.clear();
         }

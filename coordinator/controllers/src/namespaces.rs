@@ -5,7 +5,7 @@ use muster_model::{Namespace, Severity};
 use muster_state::{Notice, Owned, State, Step};
 use serde_json::json;
 
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View};
 
 /// The maximum number of deletions in one step, so that it fits into a log entry.
 const MAX_DELETIONS_PER_STEP: usize = 500;
@@ -21,10 +21,12 @@ impl Controller for Namespaces {
         "namespaces"
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let Ok(name) = Namespace::new(view.key.name.as_str()) else { return Outcome::default() };
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
+        let Ok(name) = Namespace::new(view.key.name.as_str()) else {
+            return Ok(Outcome::default());
+        };
         if view.object.deleting.is_none() {
-            return Outcome::default();
+            return Ok(Outcome::default());
         }
         let contents = || view.state.in_namespace(&name);
         let release = contents().next().is_none();
@@ -36,7 +38,7 @@ impl Controller for Namespaces {
         } else {
             report_finalizers(view, contents().filter_map(|item| name_if_held(view.state, &item)))
         };
-        Outcome { step, ..Outcome::default() }
+        Ok(Outcome { step, ..Outcome::default() })
     }
 }
 

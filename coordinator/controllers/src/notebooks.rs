@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 pub use self::idle::{Activity, IdleNotebook, idle_notebooks};
 pub(crate) use self::status::describe_unready;
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View};
 use crate::replica_set::{self, Replacement, ReplicaSet};
 
 const CLAIM_RESOURCE: &str = "persistentvolumeclaims";
@@ -36,17 +36,11 @@ impl Controller for Notebooks {
         NOTEBOOKS
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let manifest = match view.manifest() {
-            Ok(manifest) => manifest,
-            Err(error) => return view.report_unreadable(&error),
-        };
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
+        let manifest = view.manifest()?;
         let manifest = &manifest.0;
         let is_stopped = notebooks::is_stopped(manifest) || view.object.deleting.is_some();
-        let before = match view.status::<NotebookStatus>() {
-            Ok(status) => status,
-            Err(error) => return view.report_unreadable(&error),
-        };
+        let before = view.status::<NotebookStatus>()?;
         let mut outcome = Outcome::default();
 
         let mut pod = NotebookPod::of(manifest);
@@ -97,13 +91,13 @@ impl Controller for Notebooks {
             });
             let base_path = format!("{}/", base_path.trim_end_matches('/'));
             if let Some(timeout) = idle::check(view, job, base_path, &mut status, &mut outcome) {
-                return idle::stop(view, manifest, timeout);
+                return Ok(idle::stop(view, manifest, timeout));
             }
         }
         outcome.step.routing = Some(Routing { notebook: Some(route), ..Routing::default() });
         outcome.step.phase = format!("{:?}", status.phase);
         outcome.step.status = Some(json!(status).to_string());
-        outcome
+        Ok(outcome)
     }
 }
 

@@ -5,7 +5,7 @@ use muster_model::{Millis, Severity};
 use muster_state::{JobNotice, Notice, Step};
 use serde_json::json;
 
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View};
 use crate::question::{Answer, Question};
 
 /// How long after the end of its job a notification is given up.
@@ -27,26 +27,23 @@ impl Controller for Notifications {
         &[WEBHOOKS]
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let spec = match view.spec::<NotificationSpec>() {
-            Ok(spec) => spec,
-            Err(error) => return view.report_unreadable(&error),
-        };
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
+        let spec = view.spec::<NotificationSpec>()?;
         let name = &spec.webhook;
         let deadline = view.object.created.plus(DELIVERY_PERIOD);
         let question = Question::Delivery { deadline };
         let answer = view.answers.get(&question);
 
         if answer == Some(&Answer::Delivered) {
-            return finish(&spec, Severity::Normal, format!("Notified the webhook {name}."));
+            return Ok(finish(&spec, Severity::Normal, format!("Notified the webhook {name}.")));
         }
         if view.state.webhook(name, &spec.body.namespace).is_none() {
             let message = format!("The webhook {name} is not notified: an admin has withdrawn it.");
-            return finish(&spec, Severity::Warning, message);
+            return Ok(finish(&spec, Severity::Warning, message));
         }
         if view.now >= deadline {
             let message = format!("The webhook {name} was not notified within an hour; giving up.");
-            return finish(&spec, Severity::Warning, message);
+            return Ok(finish(&spec, Severity::Warning, message));
         }
 
         let mut outcome = Outcome { questions: vec![question], ..Outcome::default() };
@@ -63,7 +60,7 @@ impl Controller for Notifications {
                 outcome.step.job_events.push(event(&spec, Severity::Warning, message));
             }
         }
-        outcome
+        Ok(outcome)
     }
 }
 

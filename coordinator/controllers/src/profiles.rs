@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use self::parts::{Managed, Part};
 use crate::admission::{AdmissionError, admit_in};
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View, object_key};
 use crate::jobs::is_held;
 use crate::quotas::quota_of;
 
@@ -49,17 +49,14 @@ impl Controller for Profiles {
         "profiles.kubeflow.org"
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let spec = match view.object.spec::<Option<Value>>(view.key) {
-            Ok(spec) => spec,
-            Err(error) => return view.report_unreadable(&error.into()),
-        };
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
+        let spec = view.object.spec::<Option<Value>>(view.key)?;
         let namespace = Namespace::new(view.key.name.as_str()).ok();
         let (Some(namespace), Some(spec)) = (namespace, spec) else {
-            return Outcome::finished();
+            return Ok(Outcome::finished());
         };
         if view.object.deleting.is_some() {
-            return Outcome::finished();
+            return Ok(Outcome::finished());
         }
 
         let parts = parts::of_team(&namespace, &spec, is_older_than_profile(view, &namespace));
@@ -96,7 +93,7 @@ impl Controller for Profiles {
 
         step.status = Some(json!(status(view, &errors)).to_string());
         let wake = (!errors.is_empty()).then(|| view.now.plus(RETRY_INTERVAL));
-        Outcome { step, wake, ..Outcome::default() }
+        Ok(Outcome { step, wake, ..Outcome::default() })
     }
 }
 
@@ -106,11 +103,7 @@ fn is_older_than_profile(view: &View<'_>, namespace: &Namespace) -> bool {
         Owned::Job(id) => view.state.job(id).map(|job| job.created),
         Owned::Object(key) => view.state.tables().objects.get(&key).map(|object| object.created),
     };
-    let key = ObjectKey {
-        resource: "namespaces".into(),
-        namespace: String::new(),
-        name: namespace.to_string(),
-    };
+    let key = object_key("namespaces", "", namespace.to_string());
     // A stored namespace is never rewritten, so its contents need no scan.
     view.state.tables().objects.get(&key).is_some()
         || *namespace == Namespace::default_namespace()

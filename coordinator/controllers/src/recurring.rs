@@ -17,7 +17,7 @@ use muster_state::{Object, Owned, PutObject, PutOwned, Step};
 use serde_json::json;
 
 pub use self::departure::{TeamRoles, departed_owner};
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View, object_key};
 use crate::runs::API_VERSION;
 use crate::versions::pipeline_version;
 
@@ -48,29 +48,21 @@ impl Controller for Recurring {
         &["rolebindings.rbac.authorization.k8s.io", "clusterrolebindings.rbac.authorization.k8s.io"]
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let spec = match view.spec::<RecurringSpec>() {
-            Ok(spec) => spec,
-            Err(error) => return view.report_unreadable(&error),
-        };
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
+        let spec = view.spec::<RecurringSpec>()?;
         let schedule = spec.schedule();
         let (Ok(schedule), None) = (schedule, view.object.deleting) else {
-            return Outcome::finished();
+            return Ok(Outcome::finished());
         };
 
-        let mut status = match view.status::<RecurringStatus>() {
-            Ok(status) => status,
-            Err(error) => return view.report_unreadable(&error),
-        };
+        let mut status = view.status::<RecurringStatus>()?;
 
         if !(spec.disabled && status.owner_left)
             && let Some(roles) = &self.roles
             && let Some(owner) = departed_owner(&**roles, view.state, view.key, view.object)
         {
-            return match departure::suspend(view, &owner, status) {
-                Ok(step) => Outcome { step, ..Outcome::default() },
-                Err(error) => view.report_unreadable(&error.into()),
-            };
+            let step = departure::suspend(view, &owner, status)?;
+            return Ok(Outcome { step, ..Outcome::default() });
         }
 
         let before = status.clone();
@@ -84,7 +76,7 @@ impl Controller for Recurring {
         let delete = spec.history_limit.map(|limit| excess_runs(view, limit)).unwrap_or_default();
         if spec.disabled {
             let step = Step { delete, status: if_changed(&status), ..Step::default() };
-            return Outcome { step, ..Outcome::finished() };
+            return Ok(Outcome { step, ..Outcome::finished() });
         }
 
         let window = Window::of(&spec, &schedule, view.object.created);
@@ -127,11 +119,11 @@ impl Controller for Recurring {
         }
 
         let wake = next.filter(|at| *at > now).and_then(|at| u64::try_from(at).ok());
-        Outcome {
+        Ok(Outcome {
             step: Step { put, delete, status: if_changed(&status), ..Step::default() },
             wake: wake.map(|at| Timestamp(at * 1000)),
             ..Outcome::default()
-        }
+        })
     }
 }
 
@@ -258,11 +250,11 @@ fn build_run(
     };
 
     let name: String = view.key.name.chars().take(40).collect();
-    let key = ObjectKey {
-        resource: RUNS.into(),
-        namespace: view.key.namespace.clone(),
-        name: format!("{}-{}", name.trim_end_matches(['-', '.']), &uid[..8]),
-    };
+    let key = object_key(
+        RUNS,
+        &view.key.namespace,
+        format!("{}-{}", name.trim_end_matches(['-', '.']), &uid[..8]),
+    );
 
     let mut manifest = json!({
         "apiVersion": API_VERSION,

@@ -32,7 +32,7 @@ use muster_state::{CreateJob, FailJob, Object, Owned, PutObject, PutOwned, Step}
 use serde_json::{Value, json};
 
 use crate::admission::admit;
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View};
 use crate::question::Question;
 use crate::warnings::{self, MAX_WARNINGS};
 use parsed::ParsedRun;
@@ -122,27 +122,21 @@ impl Controller for Runs {
         RUNS
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let mut status = match view.status::<RunStatus>() {
-            Ok(status) => status,
-            Err(error) => return view.report_unreadable(&error),
-        };
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
+        let mut status = view.status::<RunStatus>()?;
 
-        let parsed = match view.spec::<ParsedRun>() {
-            Ok(parsed) => parsed,
-            Err(error) => return view.report_unreadable(&error),
-        };
+        let parsed = view.spec::<ParsedRun>()?;
         let ParsedRun { spec, pipeline, .. } = &*parsed;
         let has_ended = status.state.is_final() && status.retries == spec.retries;
         if view.object.deleting.is_some() {
-            return Outcome::finished();
+            return Ok(Outcome::finished());
         }
 
         let has_moved = !self.moved_roots.is_empty() && status.moved_roots != self.moved_roots;
         self.follow_moves(&mut status);
         if has_ended {
             let step = if has_moved { status_step(view, &status) } else { Step::default() };
-            return Outcome { step, ..Outcome::finished() };
+            return Ok(Outcome { step, ..Outcome::finished() });
         }
 
         if status.retries != spec.retries {
@@ -153,7 +147,7 @@ impl Controller for Runs {
         }
 
         if spec.terminate {
-            return terminate(view, status);
+            return Ok(terminate(view, status));
         }
         if status.pipeline_root.is_empty() {
             let roots = [&spec.pipeline_root, &pipeline.spec().default_pipeline_root];
@@ -161,10 +155,7 @@ impl Controller for Runs {
             status.pipeline_root =
                 root.cloned().unwrap_or_else(|| self.default_root(view).to_owned());
             status.warnings.extend(self.root_warning(view, &status.pipeline_root));
-            match view.object.manifest(view.key) {
-                Ok(manifest) => status.warnings.extend(manifest_warnings(view, &manifest)),
-                Err(error) => return view.report_unreadable(&error.into()),
-            }
+            status.warnings.extend(manifest_warnings(view, &view.object.manifest(view.key)?));
         }
 
         // The deadline starts again when a run is retried.
@@ -176,20 +167,20 @@ impl Controller for Runs {
         // An exit task must not clean up while a stopped step is still at work.
         if status.overdue && has_exiting_jobs(view) {
             let wake = Some(view.now.plus(STOP_POLL_INTERVAL));
-            return Outcome { wake, ..Outcome::default() };
+            return Ok(Outcome { wake, ..Outcome::default() });
         }
 
         let deadline = if status.overdue { None } else { deadline };
         let run = describe_run(view.key, view.object, &parsed, &status);
         let max_cache_age = spec.max_cache_age_seconds.map(|age| Millis(age.saturating_mul(1000)));
         let is_root_private = self.is_root_private && run.root == self.root;
-        match plan(view, pipeline, &run, max_cache_age, is_root_private, &mut status) {
+        Ok(match plan(view, pipeline, &run, max_cache_age, is_root_private, &mut status) {
             Ok(plan) => {
                 let wake = plan.wake.into_iter().chain(deadline).min();
                 Outcome { step: apply_plan(view, status, plan), wake, ..Outcome::default() }
             }
             Err(questions) => Outcome { questions, ..Outcome::default() },
-        }
+        })
     }
 }
 

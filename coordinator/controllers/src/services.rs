@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::parse_documents;
-use muster_model::ObjectKey;
 use muster_state::State;
 use serde_json::Value;
+
+use crate::controller::object_key;
 
 /// The name, namespace and entry of the ConfigMap that holds the configuration.
 const CONFIG_NAME: &str = "katib-config";
@@ -56,11 +57,7 @@ pub(crate) fn unreadable_service(state: &State, algorithm: &str) -> Option<Strin
 }
 
 fn config_text(state: &State) -> Option<String> {
-    let key = ObjectKey {
-        resource: "configmaps".into(),
-        namespace: CONFIG_NAMESPACE.into(),
-        name: CONFIG_NAME.into(),
-    };
+    let key = object_key("configmaps", CONFIG_NAMESPACE, CONFIG_NAME);
     let object: Value = state.tables().objects.get(&key)?.manifest(&key).ok()?;
     object["data"][CONFIG_ENTRY].as_str().map(str::to_owned)
 }

@@ -11,7 +11,7 @@ use muster_model::routes::{NotebookRoute, Routing, notebook};
 use muster_model::{Millis, Namespace};
 use serde_json::json;
 
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View};
 use crate::models::mount_job_folder;
 use crate::notebooks::describe_unready;
 use crate::replica_set::{self, Replacement, ReplicaSet, SetStatus};
@@ -30,20 +30,14 @@ impl Controller for Tensorboards {
         TENSORBOARDS
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let manifest = match view.manifest() {
-            Ok(manifest) => manifest,
-            Err(error) => return view.report_unreadable(&error),
-        };
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
+        let manifest = view.manifest()?;
         let logspath = manifest.0["spec"]["logspath"].as_str().unwrap_or_default();
-        let Ok(logs) = LogsPath::parse(logspath) else { return Outcome::finished() };
+        let Ok(logs) = LogsPath::parse(logspath) else { return Ok(Outcome::finished()) };
         let Ok(namespace) = Namespace::new(&*view.key.namespace) else {
-            return Outcome::finished();
+            return Ok(Outcome::finished());
         };
-        let before = match view.status::<TensorboardStatus>() {
-            Ok(status) => status,
-            Err(error) => return view.report_unreadable(&error),
-        };
+        let before = view.status::<TensorboardStatus>()?;
         let mut outcome = Outcome::default();
 
         let mut mounts = Vec::new();
@@ -88,7 +82,7 @@ impl Controller for Tensorboards {
         outcome.step.routing = Some(Routing { notebook: Some(route), ..Routing::default() });
         outcome.step.phase = format!("{phase:?}");
         outcome.step.status = Some(json!(status(view, &before, phase, message)).to_string());
-        outcome
+        Ok(outcome)
     }
 }
 

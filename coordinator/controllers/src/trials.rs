@@ -16,7 +16,7 @@ use muster_model::{
 use muster_state::{CreateJob, FailJob, Owned, Step};
 
 use crate::admission::{AdmissionError, admit_job};
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View};
 use crate::jobs::{creation, shown_job};
 pub(crate) use muster_kinds::experiments::TRIALS;
 use stopping::Rules;
@@ -44,20 +44,14 @@ impl Controller for Trials {
         TRIALS
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
         let phase = TrialPhase::named(&view.object.phase);
         if phase.is_none_or(TrialPhase::is_final) || view.object.deleting.is_some() {
-            return Outcome::finished();
+            return Ok(Outcome::finished());
         }
 
-        let spec = match view.spec::<TrialSpec>() {
-            Ok(spec) => spec,
-            Err(error) => return view.report_unreadable(&error),
-        };
-        let status = match view.status::<TrialStatus>() {
-            Ok(status) => status,
-            Err(error) => return view.report_unreadable(&error),
-        };
+        let spec = view.spec::<TrialSpec>()?;
+        let status = view.status::<TrialStatus>()?;
 
         let step = match (job_of(view), phase) {
             (Some(job), _) => check_job(view, &spec, status, job),
@@ -67,19 +61,19 @@ impl Controller for Trials {
                     Some(start_job(view, &spec, TrialStatus { early_stopping_rules, ..status }))
                 }
                 Rules::Unknown(question) => {
-                    return Outcome { questions: vec![question], ..Outcome::default() };
+                    return Ok(Outcome { questions: vec![question], ..Outcome::default() });
                 }
                 Rules::Unavailable(cause) => {
                     let step = status::refused(status, &cause, view.now);
-                    return Outcome {
+                    return Ok(Outcome {
                         step,
                         wake: Some(view.now.plus(RULES_RETRY_INTERVAL)),
                         ..Outcome::default()
-                    };
+                    });
                 }
             },
         };
-        Outcome { step: step.unwrap_or_default(), ..Outcome::default() }
+        Ok(Outcome { step: step.unwrap_or_default(), ..Outcome::default() })
     }
 }
 

@@ -20,7 +20,7 @@ use super::history::History;
 use super::service::Suggested;
 use super::{Experiment, ExperimentStatus};
 use crate::admission::admit_trial;
-use crate::controller::View;
+use crate::controller::{View, object_key};
 use crate::services::{suggestion_services, unreadable_service};
 use crate::stored_manifest::find_manifest;
 use crate::trials::{API_VERSION, TRIALS};
@@ -192,11 +192,7 @@ impl Experiment<'_> {
     fn template(&self) -> Result<String, StartError> {
         let Some(source) = &self.spec.trial_template.config_map else { return Ok(String::new()) };
         let ConfigMapSource { config_map_name, config_map_namespace, template_path } = source;
-        let key = ObjectKey {
-            resource: "configmaps".into(),
-            namespace: config_map_namespace.clone(),
-            name: config_map_name.clone(),
-        };
+        let key = object_key("configmaps", config_map_namespace, config_map_name);
         let name = format!("{config_map_namespace}/{config_map_name}");
         let object = find_manifest(self.view.state, &key).map_err(UnreadableStatus::from)?;
         // A user who may create experiments here is not necessarily allowed to read other

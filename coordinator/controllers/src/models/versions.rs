@@ -9,6 +9,7 @@ use muster_state::{Object, State};
 use serde::Deserialize;
 
 use super::Scope;
+use crate::controller::object_key;
 
 const MAX_VERSIONS: usize = 500;
 const MAX_ALIASES: usize = 50;
@@ -92,11 +93,7 @@ impl Model {
 
     /// Returns a model or a data set without versions.
     pub fn new_in(catalog: Catalog, namespace: &str, name: &str) -> Self {
-        let key = ObjectKey {
-            resource: catalog.resource().into(),
-            namespace: namespace.into(),
-            name: name.into(),
-        };
+        let key = object_key(catalog.resource(), namespace, name);
         Self { key, spec: ModelSpec::default() }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_kinds::notebooks::connect_clients;
 use muster_model::annotations::{self, PodOptions};
-use muster_model::{MetaField, ObjectKey, ObjectMeta, StepOutputs, SuccessRule, Uid, VolumeSource};
+use muster_model::{MetaField, ObjectMeta, StepOutputs, SuccessRule, Uid, VolumeSource};
 use muster_pipelines::{Program, Run, Step};
 use muster_state::CreateJob;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::error::StepError;
 use super::{claims, owned_by_run, python, ranks, shell, storage};
 use crate::admission::admit_job;
-use crate::controller::View;
+use crate::controller::{View, object_key};
 use crate::jobs::creation;
 
 /// The labels that hold the names of a step's run and task.
@@ -176,11 +176,7 @@ pub(super) fn merge(to: &mut Value, more: Value) {
 /// If MLflow is configured, returns the variables that file a step's MLflow run under its pipeline
 /// and tag it with the step.
 fn mlflow_env(view: &View<'_>, run: &Run, step: &Step) -> Vec<(String, String)> {
-    let settings = ObjectKey {
-        resource: "configmaps".into(),
-        namespace: view.key.namespace.clone(),
-        name: MLFLOW.into(),
-    };
+    let settings = object_key("configmaps", &view.key.namespace, MLFLOW);
     if view.state.tables().objects.get(&settings).is_none() {
         return Vec::new();
     }

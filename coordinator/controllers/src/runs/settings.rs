@@ -7,6 +7,7 @@ use muster_state::State;
 
 use super::Runs;
 use crate::ModelError;
+use crate::controller::object_key;
 use crate::stored_manifest::find_manifest;
 
 impl Runs {
@@ -33,10 +34,6 @@ impl Runs {
     }
 
     fn storage_key(namespace: &str) -> ObjectKey {
-        ObjectKey {
-            resource: "secrets".into(),
-            namespace: namespace.into(),
-            name: muster_pipelines::STORAGE_SECRET.into(),
-        }
+        object_key("secrets", namespace, muster_pipelines::STORAGE_SECRET)
     }
 }

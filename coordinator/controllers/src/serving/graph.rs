@@ -12,7 +12,7 @@ use muster_model::routes::{Route, Routing, StepTarget, Target};
 
 use super::routes;
 use super::verdict::Verdict;
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View};
 use crate::stored_status::UNREADABLE_STATUS;
 
 /// Publishes each InferenceGraph, and reports whether its services are ready.
@@ -28,15 +28,9 @@ impl Controller for InferenceGraphs {
         &[SERVICES]
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let manifest = match view.manifest() {
-            Ok(manifest) => manifest,
-            Err(error) => return view.report_unreadable(&error),
-        };
-        let previous = match view.status::<GraphStatus>() {
-            Ok(status) => status,
-            Err(error) => return view.report_unreadable(&error),
-        };
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
+        let manifest = view.manifest()?;
+        let previous = view.status::<GraphStatus>()?;
 
         let graph = graph_of(&manifest.0);
         let steps = graph.nodes.values().flat_map(|node| &node.steps);
@@ -59,7 +53,7 @@ impl Controller for InferenceGraphs {
         };
         outcome.step.status = serde_json::to_string(&status).ok();
         outcome.step.routing = Some(routing);
-        outcome
+        Ok(outcome)
     }
 }
 

@@ -6,7 +6,7 @@ use muster_model::routes::{Routing, route_url};
 
 use super::RETRY_INTERVAL;
 use super::verdict::Verdict;
-use crate::controller::{Outcome, View};
+use crate::controller::{Outcome, View, object_key};
 
 /// Returns the name of the route that leads to a component.
 pub(super) fn component_route(service: &str, component: Component) -> String {
@@ -41,11 +41,8 @@ pub(super) fn verdict(view: &View<'_>, routing: &Routing, outcome: &mut Outcome)
 fn older_owner(view: &View<'_>, route: &str) -> Option<ObjectKey> {
     let service = route.rsplit_once('-').map(|(service, _)| (SERVICES, service));
     let candidates = [(SERVICES, route), (GRAPHS, route)].into_iter().chain(service);
-    let mut keys = candidates.map(|(resource, name)| ObjectKey {
-        resource: resource.to_owned(),
-        namespace: view.key.namespace.clone(),
-        name: name.to_owned(),
-    });
+    let mut keys =
+        candidates.map(|(resource, name)| object_key(resource, &view.key.namespace, name));
     keys.find(|key| {
         let other = view.state.tables().objects.get(key);
         other.is_some_and(|other| (other.created, key) < (view.object.created, view.key))

@@ -21,7 +21,7 @@ use super::rollout::Rollout;
 use super::routes::{self, component_route};
 use super::verdict::Verdict;
 use super::{RETRY_INTERVAL, serving_runtimes};
-use crate::controller::{Controller, Outcome, View};
+use crate::controller::{Controller, Outcome, Reconciled, View};
 use crate::replica_set::{self, Replacement, ReplicaSet};
 
 /// The reason of a service that is ready, but some of whose replicas fail, or lack room or quota.
@@ -50,24 +50,19 @@ impl Controller for InferenceServices {
         &[RUNTIMES, CLUSTER_RUNTIMES, MODELS, "secrets", "serviceaccounts"]
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
         // Nothing is cached, so that an idle service costs no memory here.
-        let manifest = match view.object.manifest::<Value>(view.key) {
-            Ok(manifest) => manifest,
-            Err(error) => return view.report_unreadable(&error.into()),
-        };
+        let manifest = view.object.manifest::<Value>(view.key)?;
         if view.object.deleting.is_some() {
-            return Outcome::finished();
+            return Ok(Outcome::finished());
         }
 
         let service = Service::new(&manifest);
 
         // A newer leader may have stored what this one cannot read. Starting anew would give a
         // canary all requests.
-        let (previous, rollouts) = match (view.status::<ServiceStatus>(), view.status()) {
-            (Ok(status), Ok(PrivateStatus { rollouts })) => (status, rollouts),
-            (Err(error), _) | (_, Err(error)) => return view.report_unreadable(&error),
-        };
+        let previous = view.status::<ServiceStatus>()?;
+        let PrivateStatus { rollouts } = view.status()?;
 
         let mut rollouts = rollouts.unwrap_or_default();
         let mut outcome = Outcome::default();
@@ -101,7 +96,7 @@ impl Controller for InferenceServices {
         let stored = stored.to_string();
         outcome.step.delete.extend(unused_secrets(view, &stored));
         outcome.step.status = Some(stored);
-        outcome
+        Ok(outcome)
     }
 }
 

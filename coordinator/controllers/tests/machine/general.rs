@@ -1,7 +1,7 @@
 //! Namespace deletion, garbage collection and questions.
 
 use muster_controllers::{
-    Answer, Controller, Manager, Namespaces, Outcome, Question, Reply, Task, View,
+    Answer, Controller, Manager, Namespaces, Outcome, Question, Reconciled, Reply, Task, View,
 };
 use muster_model::Uid;
 use muster_state::{Body, DeleteObject, PutObject, Step};
@@ -107,19 +107,19 @@ impl Controller for Asks {
         "asks"
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
         let status = view.object.status.clone().unwrap_or_default();
         if status.len() >= 3 {
-            return Outcome::default();
+            return Ok(Outcome::default());
         }
         let question = Question::Suggestions { started: 0 };
-        match view.answers.get(&question).and_then(text_of) {
+        Ok(match view.answers.get(&question).and_then(text_of) {
             Some(letter) => {
                 let step = Step { status: Some(status + &letter), ..Step::default() };
                 Outcome { step, ..Outcome::default() }
             }
             None => Outcome { questions: vec![question], ..Outcome::default() },
-        }
+        })
     }
 }
 
@@ -143,15 +143,15 @@ impl Controller for Sizes {
         "sizes"
     }
 
-    fn reconcile(&self, view: &View<'_>) -> Outcome {
+    fn reconcile(&self, view: &View<'_>) -> Reconciled {
         if view.object.status.as_ref().is_some_and(|status| status.parse::<usize>().is_err()) {
-            return Outcome::default();
+            return Ok(Outcome::default());
         }
         let question = Question::Suggestions { started: 0 };
         let answered_text = view.answers.get(&question).and_then(text_of);
         let status = answered_text.unwrap_or_else(|| view.object.json.len().to_string());
         let step = Step { status: Some(status), ..Step::default() };
-        Outcome { step, questions: vec![question], ..Outcome::default() }
+        Ok(Outcome { step, questions: vec![question], ..Outcome::default() })
     }
 }
 
