@@ -99,11 +99,8 @@ impl Subject {
         require(
             caller,
             AccessRequest {
-                resource: self.resource,
                 name: &self.name,
-                subresource: "",
-                verb,
-                namespace,
+                ..AccessRequest::new(verb, self.resource, namespace)
             },
         )
     }
@@ -113,11 +110,8 @@ impl Subject {
         require(
             caller,
             AccessRequest {
-                resource,
-                name: "",
                 subresource: "log",
-                verb: "get",
-                namespace: Some(&self.namespace),
+                ..AccessRequest::new("get", resource, Some(&self.namespace))
             },
         )
     }

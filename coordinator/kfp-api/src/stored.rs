@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_apiserver::response::driver_status;
 use muster_apiserver::{
-    Change, Deletion, Patch, Propagation, UnknownFields, Write, WriteOptions, write_error_status,
+    Change, Deletion, Patch, Propagation, Write, WriteOptions, write_error_status,
 };
 use muster_kinds::{Resource, UnreadableStatus, rfc3339};
 use muster_model::{Namespace, ObjectKey, Timestamp, Uid, owned_by};
@@ -195,17 +195,7 @@ impl Request<'_> {
         let resource = kind.resource()?;
         let verb = if name.is_empty() { "create" } else { "patch" };
         self.require(resource, verb, namespace, name)?;
-        let options = WriteOptions {
-            user: self.caller.user_name(),
-            caller: Some(self.caller.clone()),
-            manager: "kfp".into(),
-            dry_run: false,
-            unknown_fields: UnknownFields::Ignore,
-            submit_dir: String::new(),
-            virtual_environment: String::new(),
-            folder: String::new(),
-            replaces: None,
-        };
+        let options = WriteOptions::by(&self.caller, "kfp");
 
         let write = Write { resource, namespace: namespace.clone(), name: name.into(), change };
         let object_name = write.namespace_and_name().1.unwrap_or_default().to_owned();

@@ -54,13 +54,7 @@ pub(super) fn require_eviction(caller: &Caller) -> Result<()> {
     let resource = resource("Pod").ok_or_else(ApiStatus::no_such_resource)?;
     muster_apiserver::require(
         caller,
-        AccessRequest {
-            resource,
-            name: "",
-            subresource: "eviction",
-            verb: "create",
-            namespace: None,
-        },
+        AccessRequest { subresource: "eviction", ..AccessRequest::new("create", resource, None) },
     )
 }
 

@@ -48,15 +48,9 @@ pub(super) enum Outcome {
 
 pub(super) fn options(caller: &Caller, dry_run: bool) -> WriteOptions {
     WriteOptions {
-        user: caller.user_name(),
-        caller: Some(caller.clone()),
-        manager: MUSTER_MANAGER.to_owned(),
         dry_run,
         unknown_fields: UnknownFields::RefuseTypos,
-        submit_dir: String::new(),
-        virtual_environment: String::new(),
-        folder: String::new(),
-        replaces: None,
+        ..WriteOptions::by(caller, MUSTER_MANAGER)
     }
 }
 
@@ -155,13 +149,7 @@ fn write(
 
     let named = document.value.namespace().and_then(|name| Namespace::new(name).ok());
     let namespace = named.unwrap_or_else(|| namespace.clone());
-    let access_request = AccessRequest {
-        resource,
-        name: "",
-        subresource: "",
-        verb: "create",
-        namespace: Some(&namespace),
-    };
+    let access_request = AccessRequest::new("create", resource, Some(&namespace));
 
     access_request
         .require(caller)

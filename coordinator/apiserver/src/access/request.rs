@@ -23,6 +23,11 @@ pub struct AccessRequest<'w> {
 }
 
 impl<'w> AccessRequest<'w> {
+    /// Returns an operation that is about neither a single object nor a subresource.
+    pub fn new(verb: &'w str, resource: Resource, namespace: Option<&'w Namespace>) -> Self {
+        Self { resource, name: "", subresource: "", verb, namespace }
+    }
+
     fn is_read(self) -> bool {
         matches!(self.verb, "get" | "list" | "watch")
     }

@@ -137,11 +137,9 @@ async fn handle_resource(
     let name =
         selector.as_ref().and_then(|fields| fields.get("metadata.name")).unwrap_or(&target.name);
     let access_request = AccessRequest {
-        resource: target.resource,
         name,
         subresource: &target.subresource,
-        verb,
-        namespace,
+        ..AccessRequest::new(verb, target.resource, namespace)
     };
 
     require(&request.caller, access_request).inspect_err(|_| {

@@ -59,11 +59,9 @@ pub(super) async fn serve(
     // The arguments may be secret.
     audit::detail(query.all("command").next().unwrap_or_default());
     let access_request = AccessRequest {
-        resource: target.resource,
         name: &target.name,
         subresource: &target.subresource,
-        verb: "create",
-        namespace: target.namespace.as_ref(),
+        ..AccessRequest::new("create", target.resource, target.namespace.as_ref())
     };
     require(&caller, access_request)?;
 

@@ -99,11 +99,10 @@ pub(super) fn pod_key(job: &Job, rank: Rank) -> Key {
 }
 
 pub(super) fn node(state: &State, id: NodeId) -> Option<RenderedObject> {
-    Some(RenderedObject {
-        key: (core("Node"), String::new(), state.node(id)?.name.to_string()),
-        object: node_object(state, id)?.into(),
-        replica: None,
-    })
+    Some(rendered(
+        (core("Node"), String::new(), state.node(id)?.name.to_string()),
+        node_object(state, id)?,
+    ))
 }
 
 pub(super) fn workload(state: &State, waits: &PendingReasons, id: JobId) -> Option<RenderedObject> {
@@ -133,36 +132,32 @@ pub(super) fn waiting(state: &State, waits: &PendingReasons, id: JobId) -> Optio
     keyed_event(waiting_event(state, waits, id)?)
 }
 
+/// Wraps an object that is not the pod of a replica.
+fn rendered(key: Key, object: Value) -> RenderedObject {
+    RenderedObject { key, object: object.into(), replica: None }
+}
+
 /// Renders a stored object. Objects of resources that this version does not know are skipped.
 pub(super) fn object(state: &State, key: &ObjectKey) -> Option<RenderedObject> {
     let resource = Resource::stored_as(&key.resource)?;
-    Some(RenderedObject {
-        key: (resource, key.namespace.clone(), key.name.clone()),
-        object: stored_object(state, resource, key)?.into(),
-        replica: None,
-    })
+    Some(rendered(
+        (resource, key.namespace.clone(), key.name.clone()),
+        stored_object(state, resource, key)?,
+    ))
 }
 
 /// Renders a built-in object, which reappears when a stored object of the same name is deleted.
 pub(super) fn shipped(key: &ObjectKey) -> Option<RenderedObject> {
     let resource = Resource::stored_as(&key.resource)?;
     let object = shipped_object(resource, key)?;
-    Some(RenderedObject {
-        key: (resource, key.namespace.clone(), key.name.clone()),
-        object: object.into(),
-        replica: None,
-    })
+    Some(rendered((resource, key.namespace.clone(), key.name.clone()), object))
 }
 
 /// Renders all built-in objects, such as the runtimes for TrainJobs and the roles for bindings.
 pub(super) fn all_shipped() -> impl Iterator<Item = RenderedObject> {
     Resource::all().flat_map(|resource| {
-        shipped_objects(resource).into_iter().map(move |((namespace, name), object)| {
-            RenderedObject {
-                key: (resource, namespace, name),
-                object: object.into(),
-                replica: None,
-            }
-        })
+        shipped_objects(resource)
+            .into_iter()
+            .map(move |((namespace, name), object)| rendered((resource, namespace, name), object))
     })
 }

@@ -112,15 +112,9 @@ fn options(request: &ResourceRequest) -> Result<WriteOptions, ApiStatus> {
         }
     };
     Ok(WriteOptions {
-        user: request.caller.user_name(),
-        caller: Some(request.caller.clone()),
-        manager: request.query.get("fieldManager").unwrap_or(user_agent).to_owned(),
         dry_run: is_dry_run(request)?,
         unknown_fields,
-        submit_dir: String::new(),
-        virtual_environment: String::new(),
-        folder: String::new(),
-        replaces: None,
+        ..WriteOptions::by(&request.caller, request.query.get("fieldManager").unwrap_or(user_agent))
     })
 }
 

@@ -103,6 +103,11 @@ impl WriteOptions {
             replaces: None,
         }
     }
+
+    /// Returns the options of a write that `caller` makes and that comes from no directory.
+    pub fn by(caller: &crate::access::Caller, manager: &str) -> Self {
+        Self { user: caller.user_name(), caller: Some(caller.clone()), ..Self::new(manager.into()) }
+    }
 }
 
 /// How unknown fields in a manifest are handled.

@@ -35,15 +35,13 @@ pub(super) async fn apply(
 
     let namespace = namespace(&request.namespace)?;
     let mut options = WriteOptions {
-        user: caller.user_name(),
-        caller: Some(caller.clone()),
-        manager: MUSTER_MANAGER.to_owned(),
         dry_run: request.dry_run,
         unknown_fields: UnknownFields::RefuseTypos,
         submit_dir: request.submit_dir.clone(),
         virtual_environment: request.virtual_environment.clone(),
         folder: request.folder.clone(),
         replaces: (!request.replaces_run.is_empty()).then(|| Uid(request.replaces_run.clone())),
+        ..WriteOptions::by(caller, MUSTER_MANAGER)
     };
 
     // `sources[i]` is the document that `writes[i]` comes from.
@@ -146,11 +144,8 @@ fn authorize(
     let is_namespaced = write.resource.info().namespaced;
     let namespace = named.as_ref().unwrap_or(&write.namespace);
     let access = AccessRequest {
-        resource: write.resource,
         name: document.value.name(),
-        subresource: "",
-        verb,
-        namespace: is_namespaced.then_some(namespace),
+        ..AccessRequest::new(verb, write.resource, is_namespaced.then_some(namespace))
     };
     access.require(caller)
 }
