@@ -72,10 +72,8 @@ impl Driver {
 
     /// Returns the mounts that a container needs.
     pub(super) fn binds(&self) -> Vec<Bind> {
-        let library = |(name, path): (&String, &PathBuf)| Bind {
-            source: path.display().to_string(),
-            target: format!("{MOUNT_DIR}/{name}"),
-            read_only: true,
+        let library = |(name, path): (&String, &PathBuf)| {
+            Bind::read_only(path, format!("{MOUNT_DIR}/{name}"))
         };
         let others = IPC_PATHS.into_iter().chain([NVIDIA_SMI, WSL_DIR]);
         let others = others.filter(|path| Path::new(path).exists()).map(|path| Bind {

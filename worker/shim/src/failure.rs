@@ -1,5 +1,7 @@
 //! The error type for a replica that cannot be started.
 
+use std::fmt::Display;
+
 use muster_agent_core::launch;
 use muster_model::{ExitStatus, StartFailure};
 
@@ -24,6 +26,25 @@ impl Failure {
     /// Creates a failure after which a retry may succeed, perhaps on another node.
     pub fn transient(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), permanent: false, cause: None }
+    }
+}
+
+/// Turns the error of a result into a [`Failure`] with the reason `{context}: {error}`.
+pub trait OrFailure<T> {
+    /// Converts to [`Failure::permanent`].
+    fn or_permanent(self, context: impl Display) -> Result<T, Failure>;
+
+    /// Converts to [`Failure::transient`].
+    fn or_transient(self, context: impl Display) -> Result<T, Failure>;
+}
+
+impl<T, E: Display> OrFailure<T> for Result<T, E> {
+    fn or_permanent(self, context: impl Display) -> Result<T, Failure> {
+        self.map_err(|error| Failure::permanent(format!("{context}: {error}")))
+    }
+
+    fn or_transient(self, context: impl Display) -> Result<T, Failure> {
+        self.map_err(|error| Failure::transient(format!("{context}: {error}")))
     }
 }
 

@@ -16,7 +16,7 @@ use std::path::{Component, Path, PathBuf};
 use muster_agent_core::launch;
 use muster_model::{FileTemplate, GenerationContext, Template, VolumeMount};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 use crate::machine::rights::how_to_allow_mounts;
 use crate::mounts::Need;
 use crate::program::{Container, ProcessContext, inputs};
@@ -55,9 +55,7 @@ pub(super) fn prepare(launch: &Launch, directory: &Path) -> Result<Option<Folder
         Ok((folder, target.to_owned()))
     };
     let created: io::Result<Vec<_>> = targets.into_iter().map(create).collect();
-    let bindings = created.map_err(|error| {
-        Failure::transient(format!("cannot create the directory of the job's files: {error}"))
-    })?;
+    let bindings = created.or_transient("cannot create the directory of the job's files")?;
     Ok(Some(Folders { mounts: bindings, need }))
 }
 
@@ -116,9 +114,8 @@ pub(super) fn write_wrappers(work: &Path) -> Result<(), Failure> {
 }
 
 fn write_one(work: &Path, file: &FileTemplate, text: &str) -> Result<(), Failure> {
-    write_file(&work.with_file_name(FILES_DIR), file, text).map_err(|error| {
-        Failure::transient(format!("cannot write the job's file {}: {error}", file.path))
-    })
+    write_file(&work.with_file_name(FILES_DIR), file, text)
+        .or_transient(format!("cannot write the job's file {}", file.path))
 }
 
 fn write_file(root: &Path, file: &FileTemplate, text: &str) -> io::Result<()> {

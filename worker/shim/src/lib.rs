@@ -62,7 +62,7 @@ pub mod warm;
 pub mod watch;
 
 pub use curves::points::PointReader;
-pub use failure::Failure;
+pub use failure::{Failure, OrFailure};
 pub use mounts::{
     can_get_files_back, gets_named_folders_back, has_own_tmp, is_placeholder, named_below,
     named_entries, own_home, own_outside, own_project, own_tmp, own_var_tmp,

@@ -5,7 +5,7 @@
 //! container has exited and is removed. Monitors need an engine client, which this crate does not
 //! link, so they are implemented in muster-shim-services.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use muster_model::SecurityContext;
 use serde::{Deserialize, Serialize};
@@ -81,6 +81,14 @@ pub struct Bind {
     pub target: String,
     /// Whether the container may only read it.
     pub read_only: bool,
+}
+
+impl Bind {
+    /// Returns a bind that the container may only read.
+    pub(crate) fn read_only(source: impl AsRef<Path>, target: impl AsRef<Path>) -> Self {
+        let text = |path: &Path| path.to_string_lossy().into_owned();
+        Self { source: text(source.as_ref()), target: text(target.as_ref()), read_only: true }
+    }
 }
 
 /// The name prefix of files that hold an [`ExecTask`]. Other files hold a [`ContainerTask`].

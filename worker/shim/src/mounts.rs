@@ -36,7 +36,7 @@ use muster_model::{ContainerSpec, VolumeMount};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 use crate::files::Folders;
 use crate::machine::rights::{check_user_namespaces, how_to_allow_mounts};
 use crate::monitor::Bind;
@@ -214,9 +214,8 @@ impl Namespaces {
         }
 
         let backing = directory.join(MOUNTS_DIR);
-        fs::create_dir_all(&backing).map_err(|error| {
-            Failure::transient(format!("cannot create {}: {error}", backing.display()))
-        })?;
+        fs::create_dir_all(&backing)
+            .or_transient(format!("cannot create {}", backing.display()))?;
 
         let mut built = namespaces.build(&requests, &volumes, directory, common)?;
         // Preferred mounts do not justify the side effects of a user namespace.
@@ -511,9 +510,9 @@ fn open_mount_namespace() -> Result<OwnedFd, Failure> {
 fn mount_files(files: &Folders, backing: &Path) -> Result<(), Failure> {
     let mut table = MountTable::new(backing)?;
     for (folder, target) in &files.mounts {
-        let source = File::open(folder).map(OwnedFd::from).map_err(|error| {
-            Failure::transient(format!("{} cannot be opened: {error}", folder.display()))
-        })?;
+        let source = File::open(folder)
+            .map(OwnedFd::from)
+            .or_transient(format!("{} cannot be opened", folder.display()))?;
         table.bind(target, &table::Bind { source: &source, own: false, read_only: true })?;
     }
     table.finish().map(drop)

@@ -10,7 +10,7 @@ use muster_model::annotations::EnvironmentChoice;
 use muster_model::{ContainerSpec, GenerationContext, JobOrigin};
 
 use crate::driver::LIBRARY_PATH;
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 use crate::files;
 use crate::image::{self, User};
 use crate::imports;
@@ -111,9 +111,7 @@ pub(super) fn find_in(
 ) -> Result<PathBuf, Failure> {
     let find =
         || find_executable(launch, container, name, &context.environment, &context.directory);
-    namespaces
-        .within(container.index, find)
-        .map_err(|error| Failure::transient(format!("cannot enter the mount namespace: {error}")))?
+    namespaces.within(container.index, find).or_transient("cannot enter the mount namespace")?
 }
 
 /// A command that a user runs.
@@ -214,7 +212,7 @@ fn locate(
 
     namespaces
         .within(container.index, resolve_in_namespace)
-        .map_err(|error| Failure::transient(format!("cannot enter the mount namespace: {error}")))?
+        .or_transient("cannot enter the mount namespace")?
 }
 
 /// Replaces the interpreter of `muster run --image IMAGE -- /PATH/python` with that of the image if

@@ -40,7 +40,7 @@ impl RemoteShell {
         };
         let folder = socket.parent().unwrap_or(socket);
         let mut shell = Self::program_only(variables, directory)?;
-        shell.binds.insert(0, bind(folder, folder));
+        shell.binds.insert(0, Bind::read_only(folder, folder));
         Ok(shell)
     }
 
@@ -55,7 +55,7 @@ impl RemoteShell {
         // The file may have been removed since the agent started.
         fs::metadata(program)?;
 
-        let mut binds = vec![bind(program, &container_path("program"))];
+        let mut binds = vec![Bind::read_only(program, container_path("program"))];
         let libraries = libraries(&fs::read_to_string("/proc/self/maps")?, program)?;
         let loader = libraries.iter().find(|(name, _)| name.starts_with("ld"));
         let executable = match loader {
@@ -72,12 +72,14 @@ impl RemoteShell {
                     fs::write(&script, text)?;
                 }
                 fs::set_permissions(&script, Permissions::from_mode(0o555))?;
-                binds.push(bind(&script, &container_path("muster")));
+                binds.push(Bind::read_only(&script, container_path("muster")));
                 "muster"
             }
         };
 
-        binds.extend(libraries.iter().map(|(name, path)| bind(path, &container_path(name))));
+        binds.extend(
+            libraries.iter().map(|(name, path)| Bind::read_only(path, container_path(name))),
+        );
         let variables = vec![(BINARY_VARIABLE, format!("{MOUNT_DIR}/{executable}"))];
         Ok(Self { binds, variables, notice: None })
     }
@@ -85,11 +87,6 @@ impl RemoteShell {
 
 fn container_path(name: &str) -> PathBuf {
     Path::new(MOUNT_DIR).join(name)
-}
-
-fn bind(source: &Path, target: &Path) -> Bind {
-    let text = |path: &Path| path.to_string_lossy().into_owned();
-    Bind { source: text(source), target: text(target), read_only: true }
 }
 
 /// The libraries in the memory map of a process of this program, each with the name by which the

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MsFlags, mount};
 
 use super::table::{self, Bind, MountTable};
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 use crate::monitor;
 use crate::record::ImagePlan;
 
@@ -33,9 +33,8 @@ struct HostMount {
 
 impl HostMount {
     fn open(source: &Path, target: &Path, read_only: bool) -> Result<Self, Failure> {
-        let source = table::open_path(source).map_err(|error| {
-            Failure::transient(format!("{} cannot be opened: {error}", source.display()))
-        })?;
+        let source = table::open_path(source)
+            .or_transient(format!("{} cannot be opened", source.display()))?;
         Ok(Self { source, target: target.to_owned(), read_only })
     }
 }
@@ -76,14 +75,12 @@ pub(super) fn enter(
         // A user namespace cannot make an inherited mount its root, only a copy of it.
         Some(mounted) => fs::create_dir_all(&root)
             .and_then(|()| muster_privileges::bind(mounted, &root))
-            .map_err(|error| Failure::transient(format!("cannot mount the image: {error}")))?,
+            .or_transient("cannot mount the image")?,
         None => overlay(image, &root, backing, MsFlags::empty())?,
     }
 
     let replaced = mount_proc(&root).and_then(|()| MountTable::in_new_root(&root, backing));
-    let mut table = replaced.map_err(|error| {
-        Failure::transient(format!("the image cannot become the container's root: {error}"))
-    })?;
+    let mut table = replaced.or_transient("the image cannot become the container's root")?;
     for volume in &image.volumes {
         // If this fails, the program that needs the directory reports it.
         let _ = fs::create_dir_all(Path::new("/").join(volume));

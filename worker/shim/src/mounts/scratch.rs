@@ -21,7 +21,7 @@ use nix::mount::{MsFlags, mount};
 
 use super::Need;
 use super::table::{Bind, MountTable};
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 use crate::installed::imported_folders;
 use crate::record::{Launch, MOUNTS_DIR, OVERLAYS_DIR};
 use crate::termination_log;
@@ -150,7 +150,7 @@ impl Scratch {
         {
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
             mount(Some("muster"), SHARED_MEMORY, Some("tmpfs"), flags, Some("mode=1777"))
-                .map_err(|error| Failure::transient(format!("{SHARED_MEMORY}: {error}")))?;
+                .or_transient(SHARED_MEMORY)?;
         }
 
         Ok(())

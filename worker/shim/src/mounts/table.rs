@@ -18,7 +18,7 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatVfsMountFlags, mkdirat, openat,
 
 use super::point::{self, Missing};
 use super::source;
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 
 /// Directories with more entries are not covered.
 const MAX_ENTRIES: usize = 10_000;
@@ -56,9 +56,7 @@ impl MountTable {
     pub(super) fn new(backing: &Path) -> Result<Self, Failure> {
         let created = fs::create_dir_all(backing).and_then(|()| Ok(open_path(backing)?));
         Ok(Self {
-            backing: created.map_err(|error| {
-                Failure::transient(format!("cannot create {}: {error}", backing.display()))
-            })?,
+            backing: created.or_transient(format!("cannot create {}", backing.display()))?,
             backing_path: backing.to_owned(),
             covers: 0,
             open: BTreeSet::new(),
@@ -235,14 +233,13 @@ impl MountTable {
     /// notices.
     pub(super) fn finish(self) -> Result<Vec<String>, Failure> {
         for path in &self.read_only {
-            restrict(path, MsFlags::MS_RDONLY).map_err(|error| {
-                Failure::transient(format!("cannot make {} read-only: {error}", path.display()))
-            })?;
+            restrict(path, MsFlags::MS_RDONLY)
+                .or_transient(format!("cannot make {} read-only", path.display()))?;
         }
         if let Some(root) = &self.old_root {
-            fchdir(root).and_then(|()| umount2(".", MntFlags::MNT_DETACH)).map_err(|error| {
-                Failure::transient(format!("cannot unmount the old root: {error}"))
-            })?;
+            fchdir(root)
+                .and_then(|()| umount2(".", MntFlags::MNT_DETACH))
+                .or_transient("cannot unmount the old root")?;
         }
         Ok(self.notices)
     }

@@ -19,7 +19,7 @@ use nix::mount::{MsFlags, mount};
 
 use super::gang_memory::GangMemory;
 use super::{Need, claims, projected, source};
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 use crate::record::Launch;
 
 /// The host has a tmpfs here, which can substitute for a memory volume.
@@ -78,13 +78,11 @@ impl Volumes {
                     let created = DirBuilder::new().recursive(true).create(&at);
                     // Any container user may write here, regardless of the agent's umask.
                     let open = || fs::set_permissions(&at, Permissions::from_mode(0o777));
-                    created.and_then(|()| open()).map_err(|error| {
-                        Failure::transient(format!(
-                            "cannot create volume {}: {}: {error}",
-                            volume.name,
-                            at.display()
-                        ))
-                    })?;
+                    created.and_then(|()| open()).or_transient(format!(
+                        "cannot create volume {}: {}",
+                        volume.name,
+                        at.display()
+                    ))?;
                     if *memory { Root::Memory { at, limit: *size_limit } } else { Root::Disk(at) }
                 }
                 VolumeSource::HostPath { path, kind } => {
@@ -97,9 +95,8 @@ impl Volumes {
                 VolumeSource::Projected { .. } => {
                     let files = projected_files(volume, &launch.spec, &launch.node)?;
                     let at = directory.join(index.to_string());
-                    projected::write(&at, &files.unwrap_or_default()).map_err(|error| {
-                        Failure::transient(format!("cannot create volume {}: {error}", volume.name))
-                    })?;
+                    projected::write(&at, &files.unwrap_or_default())
+                        .or_transient(format!("cannot create volume {}", volume.name))?;
                     volumes.read_only.insert(volume.name.clone());
                     Root::Files(at)
                 }
@@ -242,9 +239,8 @@ impl Volumes {
             if let Some((shared, memory)) = &self.gang_memory
                 && shared == name
             {
-                muster_privileges::bind(&memory.path, at).map_err(|error| {
-                    Failure::transient(format!("cannot mount the memory of volume {name}: {error}"))
-                })?;
+                muster_privileges::bind(&memory.path, at)
+                    .or_transient(format!("cannot mount the memory of volume {name}"))?;
                 continue;
             }
 

@@ -15,7 +15,7 @@ use super::Supervisor;
 use crate::children::{ChildKind, ExitedChild};
 use crate::engine_gpus::{self, EngineGpus};
 use crate::exec::StartError;
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 use crate::hosts;
 use crate::log_error;
 use crate::machine::cgroup::{Join, Limits};
@@ -119,13 +119,12 @@ impl Supervisor {
             )?;
             binds.push(mpi::launcher::ssh_bind(&self.directory.join(FILES_DIR)));
         }
-        let host_name = self.engine_host_name(process, &mut environment).map_err(|error| {
-            Failure::transient(format!("cannot give the replica a host name: {error}"))
-        })?;
+        let host_name = self
+            .engine_host_name(process, &mut environment)
+            .or_transient("cannot give the replica a host name")?;
         if spec.name == self.launch.spec.role.pod.main_container().name {
-            let file = termination_log::create(&self.directory).map_err(|error| {
-                Failure::transient(format!("cannot create the termination log: {error}"))
-            })?;
+            let file = termination_log::create(&self.directory)
+                .or_transient("cannot create the termination log")?;
             let target = termination_log::path(&self.launch).to_owned();
             binds.push(Bind { source: path_to_string(&file), target, read_only: false });
         }
@@ -135,11 +134,8 @@ impl Supervisor {
         let mut nccl = nccl_config::binds(&self.launch.node.portable);
         nccl.retain(|file| binds.iter().all(|bind| bind.target != file.target));
         binds.extend(nccl);
-        binds.extend(self.launch.reports.iter().map(|reports| Bind {
-            source: reports.folder.clone(),
-            target: reports.folder.clone(),
-            read_only: true,
-        }));
+        let reports = self.launch.reports.iter();
+        binds.extend(reports.map(|reports| Bind::read_only(&reports.folder, &reports.folder)));
 
         if !spec.mounts.iter().any(|mount| mount.path == hosts::HOSTS_PATH) {
             let replica_hosts = self.directory.join(HOSTS_FILE);
@@ -186,11 +182,7 @@ impl Supervisor {
         self.launch.spec.role.files.iter().filter_map(|file| {
             let source = self.directory.join(FILES_DIR).join(file.path.trim_start_matches('/'));
             let target = file.path.clone();
-            source.exists().then(|| Bind {
-                source: path_to_string(&source),
-                target,
-                read_only: true,
-            })
+            source.exists().then(|| Bind::read_only(&source, target))
         })
     }
 
@@ -249,9 +241,7 @@ impl Supervisor {
             return Ok(self.ssh_server());
         }
         let prepared = RemoteShell::prepare(&self.launch.node.agent, &self.directory);
-        prepared.map_err(|error| {
-            Failure::transient(format!("cannot prepare the remote shell for containers: {error}"))
-        })
+        prepared.or_transient("cannot prepare the remote shell for containers")
     }
 
     /// Returns the mounts of the Python module, and of credentials that are lent to the job.

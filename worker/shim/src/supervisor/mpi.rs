@@ -6,7 +6,7 @@ use std::path::Path;
 use muster_model::{ExitStatus, GenerationContext};
 
 use super::{Phase, Supervisor};
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 use crate::machine::rights::how_to_allow_mounts;
 use crate::mpi::lost_daemons::LostDaemons;
 use crate::mpi::{self, ENVIRONMENT_DIR_VARIABLE, host_name, launcher};
@@ -34,10 +34,8 @@ impl Supervisor {
         if !mpi::is_launcher(&self.launch.spec) {
             return Ok(());
         }
-        let listener =
-            LostDaemons::listen(&self.directory.join(TRAINING_DIR)).map_err(|error| {
-                Failure::transient(format!("cannot create the socket for remote shells: {error}"))
-            })?;
+        let listener = LostDaemons::listen(&self.directory.join(TRAINING_DIR))
+            .or_transient("cannot create the socket for remote shells")?;
         self.mpi_host.lost_daemons = Some(listener);
         files::write_wrappers(&self.directory.join(WORK_DIR))?;
         let expected = launcher::expected_generation(&self.launch.spec);

@@ -15,7 +15,7 @@ use muster_model::{PatternScope, RestartArguments, Template, matches_name};
 use rustix::io::Errno;
 
 use super::Supervisor;
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 use crate::program::ProcessContext;
 
 /// How deep in a checkpoint's directory files are looked for.
@@ -85,9 +85,7 @@ impl Supervisor {
         for text in notices {
             self.control.notice(text);
         }
-        words.map_err(|error| {
-            Failure::transient(format!("cannot enter the mount namespace: {error}"))
-        })
+        words.or_transient("cannot enter the mount namespace")
     }
 }
 

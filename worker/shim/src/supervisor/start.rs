@@ -12,7 +12,7 @@ use crate::collector::Collector;
 use crate::deletions::Deletions;
 use crate::driver::{Driver, LIBRARY_PATH};
 use crate::events::Event;
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 use crate::files;
 use crate::hosts;
 use crate::image;
@@ -154,11 +154,7 @@ impl Supervisor {
         let directory = self.directory.as_path();
         let files = files::prepare(launch, directory)?;
         let folders = files.iter().flat_map(|files| &files.mounts);
-        let folders = folders.map(|(source, target)| Bind {
-            source: source.display().to_string(),
-            target: target.display().to_string(),
-            read_only: true,
-        });
+        let folders = folders.map(|(source, target)| Bind::read_only(source, target));
 
         let common = CommonMounts {
             scratch: Some(Scratch::of(launch, directory)),
@@ -196,9 +192,8 @@ impl Supervisor {
         mounts::relocate(&mut self.launch.spec.role.pod, &namespaces.relocations);
 
         if let Some(driver) = &driver {
-            self.install_driver(driver, &namespaces).map_err(|error| {
-                Failure::transient(format!("cannot enter the mount namespace: {error}"))
-            })?;
+            self.install_driver(driver, &namespaces)
+                .or_transient("cannot enter the mount namespace")?;
         }
 
         Ok(namespaces)
@@ -457,16 +452,12 @@ impl Supervisor {
             return Ok(());
         }
         if let Some(keeper) = &self.keeper {
-            let gpus = keeper.open_gang_gpus().map_err(|error| {
-                Failure::transient(format!("cannot open the GPUs of the gang: {error}"))
-            })?;
+            let gpus = keeper.open_gang_gpus().or_transient("cannot open the GPUs of the gang")?;
             mounts::number_cards(&mut self.launch, &gpus);
             return Ok(());
         }
         let closed = self.namespaces.close_other_gpus(&mut self.launch, &self.directory);
-        if !closed.map_err(|error| {
-            Failure::transient(format!("cannot close other jobs' GPUs: {error}"))
-        })? {
+        if !closed.or_transient("cannot close other jobs' GPUs")? {
             self.control.notice(
                 "only CUDA_VISIBLE_DEVICES hides other jobs' GPUs from this \
                 replica: the agent may not create mount namespaces"
@@ -520,7 +511,7 @@ impl Supervisor {
         };
         self.output
             .add(started.stdout, started.stderr, &tags, readers)
-            .map_err(|error| Failure::transient(format!("cannot read its output: {error}")))
+            .or_transient("cannot read its output")
     }
 
     /// Starts a program in a container.

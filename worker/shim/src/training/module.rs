@@ -264,11 +264,7 @@ fn install_hooks(directory: &Path) -> io::Result<()> {
 
 /// Returns the bind mount of the directory for a container with an image.
 pub(crate) fn bind(directory: &Path) -> Bind {
-    Bind {
-        source: directory.join(TRAINING_DIR).display().to_string(),
-        target: MOUNT_DIR.into(),
-        read_only: true,
-    }
+    Bind::read_only(directory.join(TRAINING_DIR), MOUNT_DIR)
 }
 
 /// Sets the variables that point a container to the socket and the module. `folder` is their

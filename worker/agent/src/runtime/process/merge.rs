@@ -33,7 +33,7 @@ use muster_model::{
 use muster_outputs::DELETIONS_DIR;
 use muster_outputs::versions::{self, Absorbed, Choice, Kind, Versions, absorb};
 use muster_privileges::ownership;
-use muster_shim::Failure;
+use muster_shim::{Failure, OrFailure};
 use tokio::task::JoinSet;
 use tracing::debug;
 
@@ -95,9 +95,8 @@ struct Merge<'a> {
 
 /// Removes the coordinator's order from a replica's annotations, and returns it.
 pub(super) fn take_order(spec: &mut LaunchSpec) -> Result<Option<MergeOrder>, Failure> {
-    MergeOrder::take_from(&mut spec.role.pod.annotations).map_err(|error| {
-        Failure::permanent(format!("the order to merge the job's files is invalid: {error}"))
-    })
+    MergeOrder::take_from(&mut spec.role.pod.annotations)
+        .or_permanent("the order to merge the job's files is invalid")
 }
 
 /// Does this node's part, unless another replica has done it. `spec` must refer to the copy.

@@ -20,7 +20,7 @@ use muster_model::{Generation, LaunchSpec, SetAside};
 use muster_outputs::in_place::FILE_CLOCK_LAG_NS;
 use muster_privileges::{Account, Confinement, access_files};
 use muster_service::{OnEnd, OnStop, TaskKind};
-use muster_shim::Failure;
+use muster_shim::{Failure, OrFailure};
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -96,9 +96,8 @@ pub(super) async fn protect_files(
     mut spec: LaunchSpec,
     account: Option<&Account>,
 ) -> Result<LaunchSpec, Failure> {
-    let order = SetAside::take_from(&mut spec.role.pod.annotations).map_err(|error| {
-        Failure::permanent(format!("the order to set the job's files aside is invalid: {error}"))
-    })?;
+    let order = SetAside::take_from(&mut spec.role.pod.annotations)
+        .or_permanent("the order to set the job's files aside is invalid")?;
     let (Some(order), Some(submitted)) = (order, &spec.submit_dir) else { return Ok(spec) };
 
     let working = folder::working_folder(&shared.data, &spec.job_uid, Path::new(submitted))

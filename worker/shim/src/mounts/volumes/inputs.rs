@@ -9,15 +9,14 @@ use muster_model::annotations::STEP_INPUTS;
 use muster_model::{PodSpec, StartFailure, VolumeMount};
 
 use super::{Root, Volumes};
-use crate::failure::Failure;
+use crate::failure::{Failure, OrFailure};
 
 impl Volumes {
     /// Fails if an input is missing from its volume. This must precede the mounts, which create a
     /// missing `subPath` and would so give the step an empty input.
     pub(super) fn check_inputs(&self, pod: &PodSpec) -> Result<(), Failure> {
         let inputs = pod.options().step_inputs();
-        let inputs = inputs
-            .map_err(|error| Failure::permanent(format!("annotation {STEP_INPUTS}: {error}")))?;
+        let inputs = inputs.or_permanent(format!("annotation {STEP_INPUTS}"))?;
         if inputs.is_empty() {
             return Ok(());
         }
