@@ -16,9 +16,6 @@ use crate::{MergeOrder, Timestamp};
 /// not tie a job to a node.
 pub const ARTIFACT_CLAIM: &str = "pipeline-artifacts";
 
-/// The cache under which a node also reports the sum of its items of [`DataKind::DataSet`].
-pub const KEPT_DATA_SETS: &str = "kept-data-sets";
-
 /// A kind of data on a node. The numbers are part of stored keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
 #[display("{}", self.as_str())]

@@ -87,18 +87,6 @@ impl JobView {
     pub fn admission_of(&self, rank: Rank) -> Option<&Admission> {
         self.indexes.admissions.get(&rank).or(self.admission.as_ref())
     }
-
-    /// Sets the terms of the indexes that are placed next. Those in `placed` keep theirs.
-    pub fn admit_indexes(&mut self, admission: Admission) {
-        let mut admissions = BTreeMap::new();
-        for replica in &self.placed {
-            if let Some(own) = self.admission_of(replica.rank).filter(|own| **own != admission) {
-                admissions.insert(replica.rank, own.clone());
-            }
-        }
-        self.indexes.admissions = admissions;
-        self.admission = Some(admission);
-    }
 }
 
 /// What a job needs from the scheduler.

@@ -65,10 +65,10 @@ pub struct Endpoint {
     pub grpc: String,
     /// The HTTP API.
     pub http: String,
-    /// Whether the address of the gRPC API also serves the HTTP APIs. Older versions do not.
+    /// Whether the address of the gRPC API also serves the HTTP APIs.
     #[serde(default)]
     pub grpc_serves_http: bool,
-    /// The URL of the gateway. It is empty for a daemon of an older version.
+    /// The URL of the gateway.
     #[serde(default)]
     pub gateway: String,
     /// The arguments after `up` on the daemon's command line.

@@ -22,7 +22,7 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::{Metric, Registry, Unit};
 
 pub(crate) use queues::QueueMetrics;
 
@@ -99,76 +99,67 @@ pub(crate) struct Metrics {
     sources: Arc<Mutex<Sources>>,
 }
 
+/// Creates and registers a metric.
+fn add<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
+    let metric = M::default();
+    registry.register(name, help, metric.clone());
+    metric
+}
+
+fn add_with_unit(registry: &mut Registry, name: &str, help: &str, unit: Unit) -> Gauge {
+    let gauge = Gauge::default();
+    registry.register_with_unit(name, help, unit, gauge.clone());
+    gauge
+}
+
 impl Metrics {
     /// Creates and registers all metrics.
     pub(crate) fn new() -> Self {
         let mut registry = Registry::with_prefix("muster");
-        let driver = muster_driver::Metrics::register(&mut registry);
-        let metrics = Self {
-            registry: Arc::new(Registry::default()),
-            driver,
-            queues: QueueMetrics::register(&mut registry),
-            gateway: Meters::register(&mut registry),
-            backups: BackupMetrics::register(&mut registry),
-            sessions: Gauge::default(),
-            watchers: Gauge::default(),
-            log_readers: Gauge::default(),
-            jobs: Family::default(),
-            findings: Family::default(),
-            productive: Gauge::default(),
-            held: Gauge::default(),
-            connections: Family::default(),
-            accepted: Family::default(),
-            rejected: Family::default(),
-            expiry: Gauge::default(),
-            site: SiteMetrics::register(&mut registry),
-            disk_free: Gauge::default(),
-            full_nodes: Gauge::default(),
-            faulty_nodes: Family::default(),
+        let all = &mut registry;
+        Self {
+            driver: muster_driver::Metrics::register(all),
+            queues: QueueMetrics::register(all),
+            gateway: Meters::register(all),
+            backups: BackupMetrics::register(all),
+            site: SiteMetrics::register(all),
+            sessions: add(all, "agent_sessions", "Agents with a session"),
+            watchers: add(all, "watchers", "Open watches"),
+            log_readers: add(all, "log_readers", "Logs being read"),
+            jobs: add(all, "jobs", "Jobs by phase"),
+            findings: add(all, "findings", "Current findings of unfinished jobs"),
+            full_nodes: add(all, "nodes_with_full_disk", "Nodes whose disk is full"),
+            faulty_nodes: add(all, "nodes_with_fault", "Nodes by fault"),
+            connections: add(all, "door_connections", "Open connections"),
+            accepted: add(all, "door_accepted", "Connections accepted"),
+            rejected: add(all, "door_refused", "Connections refused"),
+            expiry: add_with_unit(
+                all,
+                "certificate_expiry_timestamp",
+                "Expiry of this member's certificate, in Unix time",
+                Unit::Seconds,
+            ),
+            disk_free: add_with_unit(
+                all,
+                "disk_free",
+                "Free space on the file system of the Raft log",
+                Unit::Bytes,
+            ),
+            productive: add_with_unit(
+                all,
+                "training_productive",
+                "Time spent on steps that were not lost, summed over the replicas of unfinished jobs",
+                Unit::Seconds,
+            ),
+            held: add_with_unit(
+                all,
+                "training_held",
+                "Time spent on nodes, summed over the replicas of unfinished jobs",
+                Unit::Seconds,
+            ),
             sources: Arc::default(),
-        };
-
-        let m = &metrics;
-        registry.register("agent_sessions", "Agents with a session", m.sessions.clone());
-        registry.register("watchers", "Open watches", m.watchers.clone());
-        registry.register("log_readers", "Logs being read", m.log_readers.clone());
-        registry.register("jobs", "Jobs by phase", m.jobs.clone());
-        registry.register("findings", "Current findings of unfinished jobs", m.findings.clone());
-        registry.register("nodes_with_full_disk", "Nodes whose disk is full", m.full_nodes.clone());
-        registry.register("nodes_with_fault", "Nodes by fault", m.faulty_nodes.clone());
-        registry.register("door_connections", "Open connections", m.connections.clone());
-        registry.register("door_accepted", "Connections accepted", m.accepted.clone());
-        registry.register("door_refused", "Connections refused", m.rejected.clone());
-
-        registry.register_with_unit(
-            "certificate_expiry_timestamp",
-            "Expiry of this member's certificate, in Unix time",
-            Unit::Seconds,
-            m.expiry.clone(),
-        );
-
-        registry.register_with_unit(
-            "disk_free",
-            "Free space on the file system of the Raft log",
-            Unit::Bytes,
-            m.disk_free.clone(),
-        );
-
-        registry.register_with_unit(
-            "training_productive",
-            "Time spent on steps that were not lost, summed over the replicas of unfinished jobs",
-            Unit::Seconds,
-            m.productive.clone(),
-        );
-
-        registry.register_with_unit(
-            "training_held",
-            "Time spent on nodes, summed over the replicas of unfinished jobs",
-            Unit::Seconds,
-            m.held.clone(),
-        );
-
-        Self { registry: Arc::new(registry), ..metrics }
+            registry: Arc::new(registry),
+        }
     }
 
     /// Exports the connection counts of a listener.

@@ -53,7 +53,7 @@ pub(super) async fn run(
     };
     let reply = match async { Ok(connect(global)?.data(request).await?) }.await {
         Ok(reply) => reply,
-        // The command works without a cluster, and with one of an older version.
+        // The command works without a cluster.
         Err::<_, Failure>(error) if !asks_for_cluster => {
             print_message(format!("only this machine is shown: {error}"));
             caches::print(global, format, daemons)?;

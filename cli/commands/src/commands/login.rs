@@ -190,7 +190,7 @@ async fn log_in_with_token(
         )));
     }
 
-    // The URL may be that of the web page. Older coordinators do not answer this request.
+    // The URL may be that of the web page.
     if let Some(cluster) = discover_with_authority(&servers, token.ca, &args.trust).await?
         && !cluster.is_grpc_port
     {

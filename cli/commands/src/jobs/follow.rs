@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use super::findings::{self, News};
 use super::printed::PrintedLines;
 use super::suspension;
-use crate::cluster::objects::optional;
 use crate::connect::{RECONNECT_PAUSE, Reconnect};
 use crate::exit::Failure;
 use crate::interrupts::Interrupts;
@@ -299,7 +298,10 @@ impl Follower {
             follow: true,
             ..api::LogsRequest::default()
         };
-        optional(client.logs(request).await)
+        match client.logs(request).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            opened => Ok(Some(opened?)),
+        }
     }
 
     /// Handles an event. Returns whether the job was deleted.

@@ -505,7 +505,7 @@ impl World {
             job.view.demand = Demand::Replicas(wanted.checked_sub(slots.len() as u32).unwrap());
             job.view.indexes.waiting -= slots.len() as u32;
             job.view.indexes.last_start = Some(world.now);
-            job.view.admit_indexes(admission);
+            admit_indexes(&mut job.view, admission);
             job.view.nomination = None;
             let stopping = job.view.placed.iter().filter(|replica| replica.is_releasing).count();
             job.preempted_indexes = job.preempted_indexes.saturating_sub(slots.len()).max(stopping);
@@ -608,4 +608,13 @@ impl World {
 
 fn replica(rank: u32, slot: Slot, since: Timestamp) -> PlacedReplica {
     PlacedReplica { rank: Rank(rank), role: RoleIndex(0), slot, since, is_releasing: false }
+}
+
+/// Sets the terms of the indexes that are placed next. Those that are placed keep theirs.
+fn admit_indexes(view: &mut JobView, admission: muster_model::Admission) {
+    let terms = view.placed.iter().map(|replica| (replica.rank, view.admission_of(replica.rank)));
+    let others =
+        terms.filter_map(|(rank, own)| Some((rank, own.filter(|own| **own != admission)?)));
+    view.indexes.admissions = others.map(|(rank, own)| (rank, own.clone())).collect();
+    view.admission = Some(admission);
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_model::data::{DataKind, KEPT_DATA_SETS};
+use muster_model::data::DataKind;
 use muster_model::{NAMESPACE_IDS, NodeId, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::{answer, question};
@@ -118,10 +118,8 @@ fn commands(
         for (key, parts) in items.parts {
             answer.items.push(wire::InventoryItem { data: Some(wire_name(&key)), ..parts });
         }
-        // Otherwise the data sets would count twice.
-        if items.found.keys().any(|key| key.kind == DataKind::DataSet) {
-            items.found.retain(|key, _| key.kind != DataKind::Cache || key.name != KEPT_DATA_SETS);
-        }
+        // An agent of the previous release also reports the sum of its data sets as a cache.
+        items.found.retain(|key, _| key.kind != DataKind::Cache || key.name != "kept-data-sets");
         updates.extend(records.updates(&Inventory {
             node: *node,
             volume: answer.volume.clone(),

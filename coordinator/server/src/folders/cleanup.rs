@@ -96,7 +96,6 @@ pub(crate) async fn clean_all(
         unused_ms: age.as_millis() as u64,
         folders_in_use: in_use(&state).into_iter().map(Digest::to_bytes).collect(),
     };
-    // Older agents answer an inventory, but leave a question of an unknown kind unanswered.
     let wanted =
         wire::InventoryWanted { skip_claims: true, clean: Some(cleanup), ..Default::default() };
     let nodes = context.answering_nodes(&state).into_iter();

@@ -115,7 +115,7 @@ impl wire::muster_server::Muster for Api {
         let caller = caller(&request)?;
         let request = request.into_inner();
         authorize_list(&caller, "list", &request.kind, &request.namespace)?;
-        let chunks = self.context.for_reader(caller).list(request).await?.into_chunks();
+        let chunks = self.context.for_reader(caller).list(request).await?;
         Ok(Response::new(Box::pin(tokio_stream::iter(chunks.map(Ok)))))
     }
 

@@ -279,7 +279,7 @@ impl ApiContext {
     }
 
     /// Returns the objects that match a request.
-    pub(super) async fn list(&self, request: wire::ListRequest) -> Result<Listing, Status> {
+    pub(super) async fn list(&self, request: wire::ListRequest) -> Result<ListChunks, Status> {
         let selector = LabelSelector::parse(&request.selector).map_err(|error| {
             with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, error.to_string())
         })?;
@@ -293,17 +293,17 @@ impl ApiContext {
         object_type: ObjectType,
         request: wire::ListRequest,
         selector: LabelSelector,
-    ) -> Result<Listing, Status> {
+    ) -> Result<ListChunks, Status> {
         if let ObjectType::One(resource) = object_type
             && resource.source() == Source::Pods
         {
             let pods = PodList::open(self, resource, request, selector).await?;
-            return Ok(Listing::Pods(Box::new(pods)));
+            return Ok(Box::new(pods));
         }
 
         let context = self.clone();
         let select = move |state: &State| context.select(state, object_type, &request, selector);
-        self.render(select).await.map(Listing::Whole)
+        Ok(Box::new(split_list(self.render(select).await?).into_iter()))
     }
 
     /// Renders the list of a type other than pods.
@@ -469,24 +469,8 @@ impl ApiContext {
 /// The approximate size of one message of a list.
 pub(super) const LIST_CHUNK_BYTES: usize = 1 << 20;
 
-/// The result of a list request.
-pub(super) enum Listing {
-    Whole(wire::ListReply),
-    /// Pods, which are rendered as they are sent.
-    Pods(Box<PodList>),
-}
-
 /// The messages of a list.
 pub(super) type ListChunks = Box<dyn Iterator<Item = wire::ListReply> + Send>;
-
-impl Listing {
-    pub(super) fn into_chunks(self) -> ListChunks {
-        match self {
-            Self::Whole(reply) => Box::new(split_list(reply).into_iter()),
-            Self::Pods(pods) => pods,
-        }
-    }
-}
 
 /// Splits a list into messages of about [`LIST_CHUNK_BYTES`].
 fn split_list(reply: wire::ListReply) -> Vec<wire::ListReply> {

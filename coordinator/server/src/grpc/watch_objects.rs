@@ -92,8 +92,7 @@ impl Watcher {
         let namespace = self.request.namespace.clone();
         let list = wire::ListRequest { namespace: namespace.clone(), ..Default::default() };
         let listing = context.list_type(ObjectType::One(resource), list, Default::default());
-        let chunks = listing.await?.into_chunks();
-        for chunk in chunks {
+        for chunk in listing.await? {
             for object in chunk.items {
                 self.send_current(object).await?;
             }

@@ -12,7 +12,6 @@ use muster_disk::{
 };
 use muster_environments::EnvironmentStore;
 use muster_folders::{FolderCache, WhenBusy};
-use muster_model::data::KEPT_DATA_SETS;
 use muster_models::data_sets::DataSetStore;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -166,9 +165,8 @@ impl NodeCaches {
             path: self.path(*kind),
             size: self.open(*kind, None).map_or(0, |cache| cache.usage()),
         };
-        let data_sets = self.path(CacheKind::DataSets);
         let is_shown = |kind: &&CacheKind| match kind {
-            CacheKind::DataSets => data_sets.exists(),
+            CacheKind::DataSets => self.path(CacheKind::DataSets).exists(),
             CacheKind::Kernels => KernelCache::new(&self.data).usage() > 0,
             _ => true,
         };
@@ -177,11 +175,6 @@ impl NodeCaches {
             caches: kinds.iter().filter(is_shown).map(measure).collect(),
         });
         let mut budgets: Vec<BudgetUsage> = pools.collect();
-
-        if let size @ 1.. = DataSetStore::new(data_sets.clone()).kept_bytes() {
-            let kept = CacheUsage { name: KEPT_DATA_SETS, size, path: data_sets };
-            budgets.push(BudgetUsage { limit: None, caches: vec![kept] });
-        }
 
         let path = self.data.join(crate::runtime::ORPHANS_DIR);
         if path.exists() {

@@ -123,8 +123,7 @@ pub enum Reply {
     /// Another program has just run this training in your folder. If you only read its checkpoints,
     /// send your hello. Otherwise, select again without `may_read`.
     Offered { number: u32, folder: Option<String> },
-    /// You cannot begin a training. Unlike [`Reply::Error`], which an older shim sends for any
-    /// [`Select`], this must not be ignored.
+    /// You cannot begin a training.
     Refused { why: String },
     /// Verify your shards.
     Verify {

@@ -145,12 +145,8 @@ impl DataSetStore {
         Ok(DataSetCopies { copies, spare_bytes: self.spare()? + self.usage() })
     }
 
-    /// Estimates the size of the copies that are never evicted.
-    pub fn kept_bytes(&self) -> u64 {
-        self.bytes_of(Slot::is_kept)
-    }
-
-    /// Divides [`Self::kept_bytes`] by the namespaces and names of the data sets.
+    /// Estimates the size of the copies that are never evicted, by the namespaces and names of the
+    /// data sets.
     pub fn kept_bytes_by_set(&self) -> BTreeMap<(String, String), u64> {
         let mut sets = BTreeMap::new();
         for (slot, bytes) in self.estimate_sizes().into_iter().flatten() {
@@ -159,11 +155,6 @@ impl DataSetStore {
             }
         }
         sets
-    }
-
-    fn bytes_of(&self, counts: fn(&Slot) -> bool) -> u64 {
-        let copies = self.estimate_sizes().into_iter().flatten();
-        copies.filter(|(slot, _)| counts(slot)).map(|(_, bytes)| bytes).sum()
     }
 
     /// Returns the complete copies with their sizes, without a walk over their files. Shared files
@@ -217,7 +208,8 @@ impl DataSetStore {
 /// Kept copies are data like claims, and do not count against the budget of the caches.
 impl Cache for DataSetStore {
     fn usage(&self) -> u64 {
-        self.bytes_of(|slot| !slot.is_kept())
+        let copies = self.estimate_sizes().into_iter().flatten();
+        copies.filter(|(slot, _)| !slot.is_kept()).map(|(_, bytes)| bytes).sum()
     }
 
     fn entries(&self) -> io::Result<Vec<Entry>> {

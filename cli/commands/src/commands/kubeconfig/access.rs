@@ -23,7 +23,7 @@ pub(crate) struct Access {
     /// The `HOST:PORT` of the HTTP APIs.
     pub(crate) address: String,
     pub(crate) authority: CaCertificate,
-    /// The URL of the gateway. It is empty for a daemon of an older version.
+    /// The URL of the gateway.
     pub(crate) gateway: String,
     pub(crate) user: User,
 }

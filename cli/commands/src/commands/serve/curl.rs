@@ -25,7 +25,6 @@ struct Example {
     path: String,
     /// Null if it is too long for a command line.
     body: Value,
-    /// Absent if the node has an older version.
     #[serde(default)]
     chosen: Chosen,
     #[serde(default)]

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use super::args::Serve;
 use super::manifest::{PYTHON_FORMAT, REQUESTED_AT, STORAGE_SECRET, TAG_ROUTING};
 use super::predictor::{IMAGE_ARGUMENT, OWN_ARGUMENTS};
+use crate::cluster::objects::find_in;
 use crate::exit::Failure;
 use crate::json::decode;
 use crate::output::secrets::LAST_APPLIED;
@@ -81,10 +82,8 @@ impl Stored {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Self>, Failure> {
-        let service: Value = match client.get(get_request(SERVICES, namespace, name)).await {
-            Err(error) if error.is_not_found() => return Ok(None),
-            found => decode(&found?.json)?,
-        };
+        let found = find_in::<Value>(client, SERVICES, namespace, name).await?;
+        let Some(service) = found else { return Ok(None) };
 
         let mut variables = BTreeMap::new();
         for name in items(&at(&service, MODEL)["envFrom"]).iter().filter_map(secret_name) {
