@@ -69,8 +69,10 @@ pub(super) async fn run(
     let folder = data.join("web-proxy");
     make_private(&folder)?;
 
-    let link = (daemons.link_to_page)(&folder, listener.local_addr()?, &page)?;
+    let address = listener.local_addr()?;
     let proxy = (daemons.serve_page)(&folder, listener, &server, client.credentials())?;
+    // The proxy refuses links that are older than itself.
+    let link = (daemons.link_to_page)(&folder, address, &page)?;
     let mut signals = Signals::listen()?;
     show(&link, args)?;
     print_message(format!("serving the page of {server}; Ctrl-C to stop"));
