@@ -18,17 +18,18 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns the list of a run as its node has it now, or else [`as_reported`].
 pub async fn current(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Vec<Entry> {
     let reported = as_reported(state, job);
-    if reported.is_empty() || state.ended_run(job).is_none() {
+    let is_active = state.status(job).is_none_or(|status| status.completed.is_none());
+    let has_list = state.ended_run(job).is_some();
+    if reported.is_empty() || is_active && !has_list {
         return reported;
     }
-    let Some((job, id)) = reachable_node(state, job) else { return reported };
-    let nodes = agents.node_with_list(state, job, id);
-    match tokio::time::timeout(ANSWER_TIMEOUT, nodes.written()).await {
-        Ok(Ok(entries)) => entries,
-        Ok(Err(_)) | Err(_) => {
-            reported.into_iter().map(|it| Entry { custody: Custody::Unknown, ..it }).collect()
+    if has_list && let Some((job, id)) = reachable_node(state, job) {
+        let nodes = agents.node_with_list(state, job, id);
+        if let Ok(Ok(entries)) = tokio::time::timeout(ANSWER_TIMEOUT, nodes.written()).await {
+            return entries;
         }
     }
+    reported.into_iter().map(|it| Entry { custody: Custody::Unknown, ..it }).collect()
 }
 
 /// Returns whether a run's node has the only copy of a file that the run has written, or `None` if

@@ -47,7 +47,7 @@ fn a_run_in_place_keeps_its_log_and_is_never_given_the_files_of_a_later_one() {
     assert_eq!(runs["items"][1]["parameters"], json!({"rate": "2"}));
     assert_eq!(runs["items"][1]["metrics"], json!({"loss": 2.0}));
 
-    muster("retention 1s").ok();
+    muster("retention 1s --outputs 1s").ok();
     until("the run has expired", || (muster("get jobs fit@2").code == 3).then_some(()));
 }
 

@@ -366,3 +366,35 @@ fn a_run_keeps_what_a_worker_writes_after_the_master_has_ended() {
     assert_eq!(read("shard.txt"), "first\nsecond\n");
     assert_eq!(read("late.txt"), "late\n");
 }
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_run_keeps_its_models_although_another_one_replaces_them_while_its_worker_goes_on() {
+    let Some(project) = project() else { return };
+    let script = "if [ $RANK = 0 ]; then
+            until [ -s log.txt ]; do sleep 0.05; done
+            python3 -c 'open(\"observed.pt\", \"w\").write(\"first\")'
+            printf first | tee overwritten.pt >deleted.pt; exit
+        fi
+        echo early >log.txt; until [ -e .go ]; do sleep 0.05; done; echo late >>log.txt";
+    let manifest = Job::shell("first", 1, script).write(project.instance.data());
+    project.write("job.json", &fs::read_to_string(manifest).unwrap());
+    muster(&project, "run --detach job.json").ok();
+    until("only the Worker is left", || {
+        project.instance.job("first").filter(|job| job["gangPhase"] == "Draining")
+    });
+    project.write("second.sh", "printf second | tee observed.pt >overwritten.pt; rm deleted.pt");
+    muster(&project, "run --image busybox -- sh second.sh").ok();
+    project.write(".go", "");
+    project.instance.wait_for_phase("first", "Succeeded");
+
+    muster(&project, "cp job://first@1 fetched").ok();
+    muster(&project, "cp first@1:observed.pt single.pt").ok();
+
+    let read = |name: &str| fs::read_to_string(project.folder.join(name)).unwrap();
+    for name in ["fetched/observed.pt", "fetched/overwritten.pt", "fetched/deleted.pt", "single.pt"]
+    {
+        assert_eq!(read(name), "first", "{name}");
+    }
+    assert_eq!(read("fetched/log.txt"), "early\nlate\n");
+}

@@ -217,7 +217,7 @@ async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Pruned, 
     Ok(Pruned { outcome: Outcome::Deleted, only_copies })
 }
 
-/// Returns `None` only if it is certain that the nodes have the only copy of none of the run's files.
+/// Returns `None` only if it is certain that the run's deletion destroys no file's only copy.
 async fn check_outputs(client: &Client, job: &api::Ref) -> Option<Outcome> {
     match written::list(client, job).await.and_then(|entries| has_only_copy(&entries)) {
         Some(true) => return Some(Outcome::HasOutputs),

@@ -76,7 +76,7 @@ fn leftovers(listing: &api::ListDataReply) -> Vec<String> {
     let items: Vec<_> = listing.items.iter().filter(|item| item.is_of_earlier_runs).collect();
     if !items.is_empty() {
         let size = sum(&items);
-        messages.push(format!("earlier runs take {size}; `muster disk prune` deletes them"));
+        messages.push(format!("earlier runs take {size}; see `muster disk prune --help`"));
     }
     messages.extend(listing.nodes.iter().filter_map(held_jobs));
 

@@ -184,7 +184,7 @@ impl Watch {
         }
     }
 
-    /// Reports the code and the outputs, and begins to copy those.
+    /// Reports the code and the outputs, and copies those. Returns what a second listing needs.
     async fn finish(
         self,
         listing: Listing,
@@ -197,7 +197,8 @@ impl Watch {
         let ending = move || run.end(&shared, sources.as_deref(), listing, has_run);
         let (report, notices) = self.report_end(ending, listing, has_succeeded).await?;
         self.notify(notices.clone()).await;
-        Some(Finished { watch: self, report, notices, has_succeeded })
+        let finished = Finished { watch: self, report, notices, has_succeeded };
+        (listing == Listing::First).then_some(finished)
     }
 
     /// Lists the outputs, copies and reports them. Returns the report without them, and the notices
@@ -452,7 +453,9 @@ impl Run {
         }));
 
         let is_distant = |it: &Output| !self.places.contains(&self.places.folder.join(&it.path));
-        if let Some(trace) = trace.filter(|_| outputs.iter().any(is_distant)) {
+        if let Some(trace) = trace
+            && outputs.iter().any(is_distant)
+        {
             let mut writers = shared.observed_runs.distant_writers.lock();
             writers.push_back((self.job.clone(), trace.clone()));
             if writers.len() > MAX_DISTANT_WRITERS {

@@ -33,7 +33,7 @@ const MAX_BYTES_OF_RUN: u64 = 4_000_000_000;
 /// The copies of all runs take at most one in this many of the bytes that are free without them.
 const SHARE_OF_DISK: u64 = 4;
 pub(super) const LIMITS: &str = "the limits are 4 GB and 2,500 files for a run, and a quarter of \
-    the node's free space for all runs; `muster disk prune` deletes earlier runs";
+    the node's free space for all runs; `muster disk prune --outputs` deletes earlier runs";
 
 /// A stopping agent finishes the copies, because the originals may not last.
 const COPY: TaskKind = TaskKind { name: "keep-outputs", on_stop: OnStop::Wait, on_end: OnEnd::Log };

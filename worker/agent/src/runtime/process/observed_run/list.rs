@@ -24,6 +24,8 @@ pub(super) struct List<'a> {
     /// Its end is that of the last replica.
     pub(super) record: Record,
     pub(super) places: Places,
+    /// When this node has last listed the outputs.
+    listed_ns: i64,
     /// The directory of the copies. There are no links above it.
     kept: PathBuf,
 }
@@ -36,6 +38,7 @@ impl<'a> List<'a> {
         let record = access_files(rights, || Record::read(&logs))??;
         let is_latest = |it: &Record| run.is_reported || Some(it.generation) == run.generation;
         let Some(mut record) = record.filter(is_latest) else { return Ok(None) };
+        let listed_ns = record.ended_ns;
         if !record.has_one_replica {
             let Some(ended) = run.ended else { return Ok(None) };
             record.ended_ns = record.ended_ns.max(ended.0.cast_signed().saturating_mul(1_000_000));
@@ -50,7 +53,7 @@ impl<'a> List<'a> {
         // The user may have deleted the folder.
         let folder = || folder_of(run.submitted, copy).unwrap_or_else(|_| resolve(run.submitted));
         let places = access_files(rights, || Places::find(&folder(), copy))?;
-        Ok(Some(Self { shared, run, record, places, kept: logs.join(KEPT_DIR) }))
+        Ok(Some(Self { shared, run, record, places, listed_ns, kept: logs.join(KEPT_DIR) }))
     }
 
     pub(super) fn entries(&self, is_copying: bool) -> Vec<Entry> {
@@ -64,7 +67,8 @@ impl<'a> List<'a> {
             let custody = match (is_kept, is_in_folder) {
                 (true, true) => Custody::Kept,
                 (true, false) => Custody::OnlyCopy,
-                (false, _) if is_copying && output.is_kept => Custody::Copying,
+                (false, true) if is_copying && output.is_kept => Custody::Copying,
+                (false, false) if is_copying && output.is_kept => Custody::OnlyCopy,
                 (false, true) => Custody::OnlyFolder,
                 (false, false) => Custody::Lost,
             };
@@ -103,8 +107,11 @@ impl<'a> List<'a> {
         let is_runs = |found: fs::Metadata| {
             let time = modification_time(&found);
             let is_listed = found.len() == output.size && time == output.modified_ns;
-            // Another replica may have written it later.
-            let is_rewritten = output.modified_ns < time && time <= self.record.ended_ns;
+            // Another replica may have written it later. If the last listing has seen this version
+            // and has not taken it, it is another run's.
+            let is_refused = self.record.has_rivals && time <= self.listed_ns;
+            let is_rewritten =
+                output.modified_ns < time && time <= self.record.ended_ns && !is_refused;
             found.is_file() && (is_listed || is_rewritten)
         };
         fs::symlink_metadata(&file).is_ok_and(is_runs) && self.may_read(&file)

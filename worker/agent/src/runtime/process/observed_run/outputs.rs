@@ -2,15 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io;
+use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 
+use muster_blobs::Digest;
 use muster_folders::outputs::{modification_time, status_time};
 use muster_model::Generation;
 use muster_model::observation::{MAX_LISTED, Output, Writer, source_extensions};
 use muster_outputs::in_place::{
     FILE_CLOCK_LAG_NS, Journal, Lifetime, Modified, Rival, summarize, summarize_with_last,
 };
+use muster_privileges::untrusted;
 use muster_shim::record;
 use serde::{Deserialize, Serialize};
 
@@ -127,12 +129,15 @@ fn find(
 ) -> io::Result<Listed> {
     let folder = &run.places.folder;
     let candidates = run.access(|| {
-        // Otherwise this generation has deleted it.
+        // Otherwise this generation has deleted it, unless another run has since its first listing.
         let exists = |it: &Output| match &it.link {
             Some(target) => is_link_to(&folder.join(&it.path), &folder.join(target)),
             None => folder.join(&it.path).exists(),
         };
-        earlier.retain(|it| exists(it) || run.missing_at_start.contains(&it.path));
+        let is_at_risk = listing == Listing::Second && run.has_rivals();
+        earlier.retain(|it| {
+            exists(it) || run.missing_at_start.contains(&it.path) || is_at_risk && it.is_kept
+        });
         // The job can write to the record of its earlier generations.
         earlier.retain(|it| {
             it.files.is_some() || places.may_be_output(&resolve(&folder.join(&it.path)))
@@ -149,13 +154,9 @@ fn find(
         run.access(|| {
             for path in &candidates.files {
                 let Some(output) = attribution.output_at(path, &outputs) else { continue };
-                // The first listing's copy stays unless this run has written the file again.
-                let stays = |first: &Output| {
-                    let is_same =
-                        (first.size, first.modified_ns) == (output.size, output.modified_ns);
-                    first.is_kept && (is_same || output.writer == Writer::Contested)
-                };
-                if listing != Listing::Second || !outputs.get(&output.path).is_some_and(stays) {
+                let first = outputs.get(&output.path).filter(|it| it.is_kept);
+                let is_kept = |first| keeps_first_copy(shared, run, first, &output, path);
+                if listing != Listing::Second || !first.is_some_and(is_kept) {
                     outputs.insert(output.path.clone(), output);
                 }
             }
@@ -200,6 +201,26 @@ fn find(
         );
     }
     Ok(Listed { outputs, notices })
+}
+
+/// Whether the second listing keeps what the `first` one has copied, instead of the `present`
+/// version at `path`. Only the run's own write, or one that appends, replaces a copy. Blocks.
+fn keeps_first_copy(
+    shared: &Shared,
+    run: &Run,
+    first: &Output,
+    present: &Output,
+    path: &Path,
+) -> bool {
+    let is_same = (first.size, first.modified_ns) == (present.size, present.modified_ns);
+    if is_same || present.writer.is_own() {
+        return is_same;
+    }
+    shared.observed_runs.copying.wait_for_job(&run.job);
+    let kept = shared.data.logs_of(&run.job).join(copies::KEPT_DIR);
+    let start = |path: &Path| Digest::of_reader(untrusted::open(path)?.take(first.size));
+    let copy = start(&kept.join(Output::place_of(first.path.as_ref())));
+    copy.is_ok_and(|copy| !start(path).is_ok_and(|present| present == copy))
 }
 
 /// What decides whether a modified file is an output of a run.

@@ -50,8 +50,7 @@ pub(in crate::runtime::process) async fn end_replica(
     let listing = if has_siblings && has_run { Listing::First } else { Listing::Only };
     let mut first = None;
     if let Some(watch) = watch {
-        let finished = watch.finish(listing, has_run, has_succeeded).await;
-        first = finished.filter(|_| listing == Listing::First);
+        first = watch.finish(listing, has_run, has_succeeded).await;
     }
 
     let outlived = {
