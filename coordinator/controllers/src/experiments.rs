@@ -94,7 +94,8 @@ impl Controller for Experiments {
         if view.object.deleting.is_some() {
             return Ok(Outcome::finished());
         }
-        let (manifest, spec) = (view.manifest()?, view.spec()?);
+        let manifest = view.manifest()?;
+        let spec = view.spec()?;
         Experiment { view, object: &manifest.0, spec: &spec, waits: self.waits.as_ref() }
             .reconcile()
     }

@@ -99,7 +99,7 @@ impl Walk {
         Self { pending: vec![first], is_entered: |_| true }
     }
 
-    /// Lists only the directories whose paths in the tree pass a test. The others are still visited.
+    /// Lists only the directories whose paths in the tree pass a test. It still visits the others.
     #[must_use]
     pub fn enter_if(self, is_entered: fn(&Path) -> bool) -> Self {
         Self { is_entered, ..self }

@@ -58,19 +58,16 @@ pub(super) async fn run(global: &Global, args: &Tensorboard) -> Result<ExitCode,
     let mut signals = Signals::listen()?;
     let chosen = choose(&client, global, args).await?;
 
-    let shown = tokio::select! {
+    let mut shown = tokio::select! {
         shown = show(&client, global, args, &chosen) => shown,
         _ = signals.next() => Ok(()),
     };
 
     if chosen.is_temporary {
         let target = Target { kind: TENSORBOARDS.into(), name: chosen.name };
-        match deletion::delete(&client, &global.namespace, &target, DeleteOptions::IMMEDIATE).await
-        {
-            Ok(_) => {}
-            Err(error) if error.is_not_found() => {}
-            Err(error) => return shown.and(Err(error.into())),
-        }
+        let deleting =
+            deletion::delete(&client, &global.namespace, &target, DeleteOptions::IMMEDIATE);
+        shown = shown.and(objects::optional(deleting.await).map(drop));
     }
     shown.map(|()| ExitCode::SUCCESS)
 }

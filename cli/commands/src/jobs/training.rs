@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::args::Global;
+use crate::cluster::objects::optional;
 use crate::exit::Failure;
 use crate::json::{decode, invalid};
 use crate::output::{TextTable, elapsed, line, print_rows};
@@ -127,10 +128,8 @@ pub(crate) async fn status(
     job: &api::Ref,
 ) -> Result<Option<TrainingStatus>, Failure> {
     let api::Ref { kind, namespace, name, .. } = job.clone();
-    match client.training(api::TrainingRequest { kind, namespace, name }).await {
-        Err(error) if error.is_not_found() => Ok(None),
-        reply => Ok(Some(decode(&reply?.json)?)),
-    }
+    let reply = client.training(api::TrainingRequest { kind, namespace, name }).await;
+    optional(reply)?.map(|reply| decode(&reply.json)).transpose()
 }
 
 /// Returns the checkpoint from which a job would resume. Damaged ones count, because they are

@@ -84,10 +84,9 @@ impl KubernetesApi {
 }
 
 fn account_file(file: &'static str) -> Result<String, Error> {
-    match std::fs::read_to_string(Path::new(ACCOUNT_DIRECTORY).join(file)) {
-        Ok(text) => Ok(text.trim().to_owned()),
-        Err(error) => Err(Error::Account { file, reason: error.to_string() }),
-    }
+    let text = std::fs::read_to_string(Path::new(ACCOUNT_DIRECTORY).join(file))
+        .map_err(|error| Error::Account { file, reason: error.to_string() })?;
+    Ok(text.trim().to_owned())
 }
 
 /// Returns a configuration that trusts only the authorities in `pem`.

@@ -240,10 +240,8 @@ async fn upload(
     });
 
     // If the encoder has panicked, the stream ends with an error, and the upload is abandoned.
-    let end = stream::once(encoder).map(|ended| match ended {
-        Ok(()) => Ok(Bytes::new()),
-        Err(error) => Err(BucketError::File(error.into())),
-    });
+    let end = stream::once(encoder)
+        .map(|ended| ended.map(|()| Bytes::new()).map_err(|error| BucketError::File(error.into())));
     bucket.write(&key, 0, ReceiverStream::new(chunks).chain(end).boxed()).await
 }
 

@@ -220,10 +220,8 @@ impl wire::muster_server::Muster for Api {
         let wire::RemoveNodeRequest { name, request_id } = request.into_inner();
         let id = apply::request_id(&request_id)?;
         let body = Body::RemoveNode(RemoveNode { name });
-        match self.context.driver.submit(id, body).await {
-            Ok(_) => Ok(Response::new(wire::RemoveNodeReply {})),
-            Err(error) => Err(status_of(&error)),
-        }
+        self.context.driver.submit(id, body).await.map_err(|error| status_of(&error))?;
+        Ok(Response::new(wire::RemoveNodeReply {}))
     }
 
     async fn cordon_node(

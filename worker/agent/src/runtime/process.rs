@@ -99,8 +99,6 @@ impl ProcessRuntime {
         bases::recover_all(&shared).await;
         let adopted = adopt::adopt(&shared).await?;
         shared.remove_groups_on_shutdown();
-        let reporting = Arc::clone(&shared);
-        drop(tokio::task::spawn_blocking(move || orphans::report(&reporting.data)));
         bases::start_settling(&shared);
         Ok(OpenedRuntime { runtime: Self { shared }, adopted, events })
     }

@@ -15,6 +15,7 @@ use muster_model::ErrorCode;
 use super::args::Drain;
 use super::change::{cordon_all, print_changes};
 use super::only_copies::OnlyCopies;
+use crate::cluster::objects::optional;
 use crate::exit::{EXIT_TIMED_OUT, Failure};
 use crate::output::{StatusBar, elapsed};
 use crate::target::get_request;
@@ -156,12 +157,8 @@ async fn evict_all(
 async fn fetch_remaining(client: &Client, names: &[String]) -> Result<Remaining, Failure> {
     let mut remaining = Remaining::default();
     for name in names {
-        let reply = match client.gangs_on(name).await {
-            Ok(reply) => reply,
-            // The node was removed in the meantime, so nothing runs on it.
-            Err(error) if error.is_not_found() => continue,
-            Err(error) => return Err(error.into()),
-        };
+        // If the node was removed in the meantime, nothing runs on it.
+        let Some(reply) = optional(client.gangs_on(name).await)? else { continue };
         if !reply.reachable && !reply.gangs.is_empty() {
             remaining.unreachable.push(name.clone());
         }

@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::saved_run::warn;
 use crate::args::Global;
+use crate::cluster::objects::optional;
 use crate::exit::Failure;
 use crate::jobs::training;
 use crate::json::decode;
@@ -134,10 +135,8 @@ pub(super) async fn update(
         return Ok(());
     }
 
-    let object = match client.get(get_request(&job.kind, &job.namespace, &job.name)).await {
-        Err(error) if error.is_not_found() => return Ok(()),
-        object => object?,
-    };
+    let found = client.get(get_request(&job.kind, &job.namespace, &job.name)).await;
+    let Some(object) = optional(found)? else { return Ok(()) };
     let manifest: Value = decode(&object.json)?;
     let mut notes = Notes::of(global, job)?;
     if is_interrupted {

@@ -1,10 +1,9 @@
 //! Keeps files that no job accounts for, so that an admin can take what is needed from them.
+//! Muster never deletes them, because they may be the only copy of results.
 
 use std::io;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
-
-use tracing::warn;
 
 use super::directory::DataDirectory;
 
@@ -17,16 +16,4 @@ pub(super) fn create_folder(data: &DataDirectory, name: &str) -> io::Result<Path
     let folder = data.path().join(ORPHANS_DIR).join(format!("{name}.{}", now.as_millis()));
     muster_disk::create_private_dir(&folder)?;
     Ok(folder)
-}
-
-/// Logs the size of the folders. Only an admin deletes them, because they may be the only copy of
-/// results. Blocks.
-pub(super) fn report(data: &DataDirectory) {
-    let root = data.path().join(ORPHANS_DIR);
-    let bytes = muster_disk::usage(&root);
-    if bytes > 0 {
-        let size = muster_disk::human_size(bytes);
-        warn!(path = %root.display(), %size, "orphaned files take up space; delete those that \
-            nobody needs");
-    }
 }

@@ -79,11 +79,9 @@ impl Earlier {
         ));
 
         let target = Target { kind: EXPERIMENTS.into(), name: name.clone() };
-        match deletion::delete(client, namespace, &target, DeleteOptions::default()).await {
-            // Someone else has deleted it.
-            Err(error) if error.is_not_found() => return Ok(()),
-            other => drop(other?),
-        }
+        // Someone else may have deleted it.
+        let deleted = deletion::delete(client, namespace, &target, DeleteOptions::default()).await;
+        let Some(_) = optional(deleted)? else { return Ok(()) };
 
         deletion::wait_until_gone(client, &self.reference).await
     }
