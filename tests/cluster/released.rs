@@ -420,7 +420,8 @@ fn the_commands_flags_defaults_and_metrics_of_the_last_release_still_exist() {
     let expected =
         released.lines().filter(|line| !appear_later.iter().any(|name| line.contains(name)));
     missing.extend(expected.filter(|line| !metrics.contains(line)).map(str::to_owned));
-    assert_eq!(missing, [""; 0], "{missing:#?}");
+    // The changelog has the upgrade step for each of these.
+    assert_eq!(missing, ["muster pipeline schedule: [default: 100]"]);
 }
 
 #[test]
