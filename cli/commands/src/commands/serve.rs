@@ -300,7 +300,7 @@ async fn apply(
     object: &Value,
     dry_run: bool,
 ) -> Result<api::Applied, Failure> {
-    let manifest = Manifest::of("muster serve".into(), &object, std::env::current_dir()?);
+    let manifest = Manifest::of("muster serve".into(), object, std::env::current_dir()?);
     let options = ApplyOptions { dry_run, ..ApplyOptions::default() };
     let reply = submit_accepted(client, &manifest, &global.namespace, options).await?;
     Ok(reply.applied.into_iter().next().unwrap_or_default())

@@ -105,10 +105,10 @@ pub(crate) async fn with_scheme(global: &Global, text: &str) -> Result<String, F
         }
     }
     let run = format!("{name}@{version}");
-    if version.parse::<u32>().is_ok() {
-        if optional(client.get(get_request("", namespace, &run)).await)?.is_some() {
-            addresses.push(format!("job://{text}"));
-        }
+    if version.parse::<u32>().is_ok()
+        && optional(client.get(get_request("", namespace, &run)).await)?.is_some()
+    {
+        addresses.push(format!("job://{text}"));
     }
 
     if addresses.len() > 1 {

@@ -167,7 +167,7 @@ pub(crate) async fn apply(
     options: ApplyOptions,
 ) -> Result<api::Applied, Failure> {
     // Steps run in their own directories, so no submit directory is needed.
-    let manifest = Manifest::of(file.name.clone(), &object, PathBuf::new());
+    let manifest = Manifest::of(file.name.clone(), object, PathBuf::new());
     let reply = submit_accepted(client, &manifest, &global.namespace, options).await?;
     if !options.dry_run {
         reply.applied.iter().for_each(show_warnings);
