@@ -107,9 +107,9 @@ impl<'a> List<'a> {
         let is_runs = |found: fs::Metadata| {
             let time = modification_time(&found);
             let is_listed = found.len() == output.size && time == output.modified_ns;
-            // Another replica may have written it later. If the last listing has seen this version
-            // and has not taken it, it is another run's.
-            let is_refused = self.record.has_rivals && time <= self.listed_ns;
+            // Another replica may have written it later, unless a listing has refused this version.
+            let is_shared = self.record.has_rivals || Path::new(&output.path).is_absolute();
+            let is_refused = is_shared && time <= self.listed_ns;
             let is_rewritten =
                 output.modified_ns < time && time <= self.record.ended_ns && !is_refused;
             found.is_file() && (is_listed || is_rewritten)

@@ -213,8 +213,8 @@ fn keeps_first_copy(
     path: &Path,
 ) -> bool {
     let is_same = (first.size, first.modified_ns) == (present.size, present.modified_ns);
-    if is_same || present.writer.is_own() {
-        return is_same;
+    if is_same || present.writer != Writer::Unknown {
+        return is_same || present.writer == Writer::Contested;
     }
     shared.observed_runs.copying.wait_for_job(&run.job);
     let kept = shared.data.logs_of(&run.job).join(copies::KEPT_DIR);
