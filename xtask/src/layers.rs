@@ -76,6 +76,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-engine",
     "muster-shim-services",
     "muster-machine",
+    "muster-files",
     "muster-agent",
     "muster-launch",
     "muster-slurm",

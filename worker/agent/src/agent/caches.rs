@@ -176,7 +176,7 @@ impl NodeCaches {
         });
         let mut budgets: Vec<BudgetUsage> = pools.collect();
 
-        let path = self.data.join(crate::runtime::ORPHANS_DIR);
+        let path = self.data.join(muster_files::ORPHANS_DIR);
         if path.exists() {
             let orphans = CacheUsage { name: "orphaned", size: muster_disk::usage(&path), path };
             budgets.push(BudgetUsage { limit: None, caches: vec![orphans] });
@@ -189,7 +189,7 @@ impl NodeCaches {
             CacheKind::Environments => self.environments.clone(),
             CacheKind::Images => images_folder(&self.environments),
             CacheKind::Folders => self.data.join("parts"),
-            CacheKind::Models => self.data.join(crate::runtime::MODELS_DIR),
+            CacheKind::Models => self.data.join(muster_files::MODELS_DIR),
             CacheKind::DataSets => self.data.join("data-sets"),
             CacheKind::Kernels => self.data.join(KERNELS_DIR),
         }

@@ -230,7 +230,7 @@ impl Agent {
                 let mut lease_tracker = lease_tracker.lock();
                 lease_tracker.announce_promise(promise, since_boot());
                 let cluster = known_cluster.lock().clone();
-                let highest_account = crate::runtime::highest_account(&data).unwrap_or_else(|error| {
+                let highest_account = muster_files::highest_account(&data).unwrap_or_else(|error| {
                     tracing::error!(%error, "a restored cluster may reuse this node's accounts");
                     None
                 });

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_disk::{Discarded, Trash, open_directory};
+use muster_files::ACCOUNTS_DIR;
 use muster_folders::List;
 use muster_model::data::DataKind;
 use muster_proto::v1 as wire;
@@ -32,7 +33,6 @@ use self::sizes::Sizes;
 pub(super) use self::transfer::DataTree;
 use self::transfer::Transfers;
 use super::caches::NodeCaches;
-use crate::runtime::ACCOUNTS_DIR;
 
 const HOMES_DIR: &str = "homes";
 const FOLDERS_DIR: &str = "folders";
@@ -122,7 +122,7 @@ impl Layout {
 
     /// Prepares the deletion of a job's folder, in which an overlay may be mounted.
     fn release_copy(&self, job: &str) -> io::Result<()> {
-        crate::runtime::release_copy(self.data(), &muster_model::Uid(job.to_owned()))
+        muster_files::release_copy(self.data(), &muster_model::Uid(job.to_owned()))
     }
 
     /// Moves a directory to the trash. The logs of a job go with its outputs.

@@ -6,11 +6,13 @@ use muster_environments::{
     BuildContext, Environment, EnvironmentRequest, EnvironmentStore, Error as BuildError, Gpu,
     ImageMap, MapError, Phase, Resolution, Target,
 };
+use muster_files::Sources;
 use muster_machine::Machine;
 use muster_model::LaunchSpec;
 use muster_model::annotations::PodOptions;
 use muster_models::{CacheLock, Node, TaskError};
 use muster_proto::v1::DataSetId;
+use muster_shim::Failure;
 use parking_lot::Mutex;
 use thiserror::Error;
 use tracing::warn;
@@ -117,18 +119,18 @@ impl MappedImages {
         Self { containers, ..self }
     }
 
-    fn sent_folders(&self) -> Result<&SentFolders, ImageError> {
-        self.folders.as_ref().ok_or_else(|| ImageError::permanent("this agent has no cluster"))
+    fn sent_folders(&self) -> Result<&SentFolders, Failure> {
+        self.folders.as_ref().ok_or_else(|| Failure::permanent("this agent has no cluster"))
     }
 }
 
-impl From<sent_folders::Error> for ImageError {
+impl From<sent_folders::Error> for Failure {
     fn from(error: sent_folders::Error) -> Self {
         Self { reason: error.to_string(), permanent: error.is_permanent(), cause: None }
     }
 }
 
-impl Images for MappedImages {
+impl Sources for MappedImages {
     fn data_set(&self, id: &DataSetId, node: &Node<'_>) -> Result<CacheLock, TaskError> {
         let unable = || TaskError::Permanent("this agent cannot fetch data sets".into());
         self.folders.as_ref().ok_or_else(unable)?.data_sets.provide(id, node)
@@ -138,7 +140,7 @@ impl Images for MappedImages {
         Some(self.folders.as_ref()?.agent(address))
     }
 
-    fn inputs(&self) -> Option<&dyn crate::runtime::Inputs> {
+    fn inputs(&self) -> Option<&dyn muster_files::Inputs> {
         Some(self.inputs.as_ref()?)
     }
 
@@ -154,7 +156,7 @@ impl Images for MappedImages {
         folder: &str,
         previous: Option<&str>,
         target: &Path,
-    ) -> Result<(), ImageError> {
+    ) -> Result<(), Failure> {
         Ok(self.sent_folders()?.materialize(spec, folder, previous, target)?)
     }
 
@@ -163,7 +165,7 @@ impl Images for MappedImages {
         spec: &LaunchSpec,
         folder: &str,
         work: &mut dyn FnMut(&muster_folders::Store, muster_folders::Digest),
-    ) -> Result<(), ImageError> {
+    ) -> Result<(), Failure> {
         let Some(folders) = &self.folders else { return Ok(()) };
         Ok(folders.with_folder(spec, folder, work)?)
     }
@@ -189,10 +191,12 @@ impl Images for MappedImages {
         &self,
         spec: &LaunchSpec,
         archive: &mut std::fs::File,
-    ) -> Result<(), ImageError> {
+    ) -> Result<(), Failure> {
         Ok(self.sent_folders()?.fetch_parent(spec, archive)?)
     }
+}
 
+impl Images for MappedImages {
     fn environment_for(
         &self,
         request: &ImageRequest<'_>,

@@ -163,6 +163,8 @@ fn report_losses(orders: wire::Orders) -> ToCoordinator {
 
 struct NoImages;
 
+impl muster_files::Sources for NoImages {}
+
 impl Images for NoImages {
     fn environment_for(
         &self,

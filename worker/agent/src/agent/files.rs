@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_files::{StoppedRun, WorkingFolder, var_tmp_folder};
 use muster_folders::outputs::{self, RunFiles, Workspace};
 use muster_folders::tree::chunks::{CHUNK_BYTES, ChunkWriter};
 use muster_model::observation::OtherRuns;
@@ -20,7 +21,7 @@ use tokio::sync::mpsc;
 
 use super::logs;
 use super::step_folders::StepFolders;
-use crate::runtime::{LogError, LogQuery, Runtime, StoppedRun, WorkingFolder, var_tmp_folder};
+use crate::runtime::{LogError, LogQuery, Runtime};
 
 const TMP_PATH: &str = "/tmp";
 const VAR_TMP_PATH: &str = "/var/tmp";

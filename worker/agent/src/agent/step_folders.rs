@@ -20,6 +20,7 @@ use std::time::Instant;
 
 use muster_blobs::Digest;
 use muster_disk::Durability;
+use muster_files::WorkingFolder;
 use muster_folders::tree::{self, Sender, Summary};
 use muster_model::{Namespace, Uid};
 use muster_pipelines::StepFolder;
@@ -35,7 +36,7 @@ use tracing::{info, warn};
 use super::artifacts::{self, Directory};
 use super::blobs::other_agent;
 use super::trees::{TreeName, fetch_tree};
-use crate::runtime::{Runtime, WorkingFolder};
+use crate::runtime::Runtime;
 
 /// The directory of the copies, in the data directory.
 pub(super) const COPIES_DIR: &str = "artifact-copies";

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use muster_files::{InputCopy, Inputs};
 use muster_model::LaunchSpec;
 use muster_pipelines::StepFolder;
 use muster_proto::v1 as wire;
@@ -17,7 +18,6 @@ use tracing::warn;
 use super::data::{MergeError, NodeData};
 use super::link::{Link, explain};
 use super::step_folders::StepFolders;
-use crate::runtime::{InputCopy, Inputs};
 
 /// How long an input may be out of reach, as it is while an agent restarts or a leader is elected.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);

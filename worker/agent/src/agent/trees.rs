@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use muster_blobs::{BlobRequest, Chunks, Collection, Selection, Source};
 use muster_disk::Durability;
+use muster_files::MERGE_REQUEST_PREFIX;
 use muster_folders::tree::{self, Overlap, Staging, Summary};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -12,7 +13,7 @@ use tonic::Status;
 
 use super::data::{DataTree, NodeData};
 use super::step_folders::StepFolders;
-use crate::runtime::{MERGE_REQUEST_PREFIX, Runtime};
+use crate::runtime::Runtime;
 
 /// Names a directory in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

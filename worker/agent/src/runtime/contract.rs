@@ -19,13 +19,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_agent_core::{Observation, Update};
+use muster_files::{MovedOutputs, StoppedRun, WorkingFolder};
 use muster_folders::outputs::CopyRecords;
 use muster_machine::GpuOffer;
 use muster_model::{
     Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, RankStacks, ReplicaId, ResourceName,
     TrainingOrder, Uid,
 };
-use muster_privileges::{Account, Confinement};
+use muster_privileges::Account;
 use muster_proto::v1 as wire;
 use muster_shim::record::Launch;
 use muster_shim::standby::Readiness;
@@ -228,27 +229,6 @@ pub trait Runtime: Send + Sync + 'static {
     }
 }
 
-/// The directory of a job that has arrived from another node.
-#[derive(Debug, Clone, Copy)]
-pub struct MovedOutputs<'a> {
-    pub job: &'a Uid,
-    /// Where it is now, on the file system of the data directory.
-    pub directory: &'a Path,
-    /// The node that it comes from.
-    pub node: &'a str,
-    pub submit_dir: Option<&'a str>,
-}
-
-/// A folder in which replicas run.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WorkingFolder {
-    pub path: PathBuf,
-    /// The name of the sent folder, if this is a copy of one.
-    pub sent: Option<String>,
-    /// The rights with which it must be read, if not the agent's.
-    pub rights: Option<Confinement>,
-}
-
 /// The resource usage of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaUsage {
@@ -339,22 +319,4 @@ impl Events {
     pub async fn next(&mut self) -> Option<RuntimeEvent> {
         self.0.recv().await
     }
-}
-
-/// A run whose replicas have stopped, and whose files in the user's folders are asked for.
-#[derive(Debug)]
-pub struct StoppedRun<'a> {
-    pub job: &'a Uid,
-    /// That of the replica on this node.
-    pub generation: Option<muster_model::Generation>,
-    /// The directory from which it was submitted.
-    pub submitted: &'a Path,
-    pub folder: &'a WorkingFolder,
-    /// When its last replica has exited, if that is known.
-    pub ended: Option<muster_model::Timestamp>,
-    /// Whether this node has reported its outputs to the coordinator.
-    pub is_reported: bool,
-    /// Whether a job that this node has not observed ran in its folder at the same time.
-    pub has_unseen_rival: bool,
-    pub other_runs: muster_model::observation::OtherRuns,
 }

@@ -3,22 +3,20 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_agent_core::launch::Toolbox;
 use muster_environments::{Cancel, Environment, JobHistory, Users};
+use muster_files::Sources;
 use muster_images::Image;
-use muster_model::{LaunchSpec, PullPolicy, StartFailure};
-use muster_models::{CacheLock, Node, TaskError};
+use muster_model::{PullPolicy, StartFailure};
 use muster_privileges::{Confinement, ownership};
-use muster_proto::v1::DataSetId;
 use muster_shim::record::{EnginePlan, ImagePlan};
 use thiserror::Error;
-use tokio::sync::Mutex;
 
 /// Resolves images to execution environments, and builds those that are missing.
-pub trait Images: Send + Sync + 'static {
+pub trait Images: Sources {
     /// Returns the environment for an image. The first call may take minutes, and reports its steps
     /// to `progress`. It is called on a thread that may block, and never concurrently for the same
     /// image.
@@ -30,91 +28,6 @@ pub trait Images: Send + Sync + 'static {
         image: &ImageRequest<'_>,
         progress: &mut dyn FnMut(String),
     ) -> Result<ExecutionEnvironment, ImageError>;
-
-    /// Returns the newest major version of CUDA that the node's GPUs run, if it is known and a
-    /// built-in rule decides what `image` contains.
-    fn cuda_for_builtin_rule(&self, _image: &str) -> Option<u32> {
-        None
-    }
-
-    /// Writes the folder that was sent with a replica's job to `target`, which already holds the
-    /// folder `previous` if that is given. It is called on a thread that may block.
-    ///
-    /// # Errors
-    /// When the folder cannot be fetched or written.
-    fn materialize_folder(
-        &self,
-        _spec: &LaunchSpec,
-        _folder: &str,
-        _previous: Option<&str>,
-        _target: &Path,
-    ) -> Result<(), ImageError> {
-        Err(ImageError::permanent("this agent cannot fetch folders"))
-    }
-
-    /// Fetches the folder that was sent with a replica's job, and calls `work` while all of it is
-    /// in the store. It is called on a thread that may block.
-    ///
-    /// # Errors
-    /// When the folder cannot be fetched.
-    fn with_folder(
-        &self,
-        _spec: &LaunchSpec,
-        _folder: &str,
-        _work: &mut dyn FnMut(&muster_folders::Store, muster_folders::Digest),
-    ) -> Result<(), ImageError> {
-        Ok(())
-    }
-
-    /// Returns the store of the folders that were sent.
-    fn folder_store(&self) -> Option<muster_folders::Store> {
-        None
-    }
-
-    /// Whether a container engine may run replicas.
-    fn has_engine(&self) -> bool {
-        false
-    }
-
-    /// Returns the files of a folder that was sent, if they are still known. It is called on a
-    /// thread that may block.
-    fn sent_files(&self, _folder: &str) -> Option<muster_folders::List> {
-        None
-    }
-
-    /// Writes a tar archive of the trial folder that a replica starts from to `archive`. It is
-    /// called on a thread that may block.
-    ///
-    /// # Errors
-    /// When the folder cannot be fetched or written.
-    fn fetch_parent_folder(
-        &self,
-        _spec: &LaunchSpec,
-        _archive: &mut std::fs::File,
-    ) -> Result<(), ImageError> {
-        Err(ImageError::permanent("this agent cannot fetch folders"))
-    }
-
-    /// Returns the node's copy of a data set for a replica. Blocks.
-    ///
-    /// # Errors
-    /// When the node has none, and cannot fetch it.
-    fn data_set(&self, _id: &DataSetId, _node: &Node<'_>) -> Result<CacheLock, TaskError> {
-        Err(TaskError::Permanent("this agent cannot fetch data sets".into()))
-    }
-
-    /// Returns the agent at a peer address, as a source of models.
-    fn peer(&self, _address: &str) -> Option<Arc<dyn muster_blobs::Source>> {
-        None
-    }
-
-    /// Returns what brings the inputs of pipeline steps to this node.
-    fn inputs(&self) -> Option<&dyn super::Inputs> {
-        None
-    }
-
-    /// Evicts from the node's caches until they are within their budget. Blocks.
-    fn enforce_budget(&self) {}
 }
 
 /// A request for an image that containers of a pod use.
@@ -355,51 +268,5 @@ impl Source {
             Self::Machine { .. } | Self::Engine { .. } | Self::Image(_) => None,
             Self::Shared(environment) => Some(environment.users()),
         }
-    }
-}
-
-type ImageKey = (String, BTreeMap<String, String>);
-
-/// Lets one replica at a time resolve an image. The others wait, and then find it in the cache.
-#[derive(Debug, Default)]
-pub(crate) struct ImageLocks(parking_lot::Mutex<BTreeMap<ImageKey, LockEntry>>);
-
-/// The state shared by the replicas that need the same image.
-#[derive(Debug, Default)]
-struct LockEntry {
-    lock: Arc<Mutex<()>>,
-    cancel_guard: Weak<CancelOnDrop>,
-}
-
-/// One replica's handle on the lock of an image.
-#[derive(Debug)]
-pub(crate) struct ImageLock {
-    /// Held by the replica that is resolving the image.
-    pub(crate) lock: Arc<Mutex<()>>,
-    /// Held as long as the replica waits.
-    pub(crate) cancel_guard: Arc<CancelOnDrop>,
-}
-
-/// Shared by the replicas that wait for an image. Cancels the work when the last one drops it.
-#[derive(Debug, Default)]
-pub(crate) struct CancelOnDrop(pub(crate) Cancel);
-
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        self.0.cancel();
-    }
-}
-
-impl ImageLocks {
-    /// Returns the lock for an image, and removes the entries of images that no replica is waiting
-    /// for.
-    pub(crate) fn get(&self, image: &str, annotations: &BTreeMap<String, String>) -> ImageLock {
-        let mut entries = self.0.lock();
-        entries.retain(|_, entry| Arc::strong_count(&entry.lock) > 1);
-        let key = (image.to_owned(), annotations.clone());
-        let entry = entries.entry(key).or_default();
-        let cancel_guard = entry.cancel_guard.upgrade().unwrap_or_default();
-        entry.cancel_guard = Arc::downgrade(&cancel_guard);
-        ImageLock { lock: Arc::clone(&entry.lock), cancel_guard }
     }
 }

@@ -6,29 +6,18 @@
 
 mod account;
 mod adopt;
-mod bases;
 mod config;
 mod devices;
-mod directory;
-mod downloads;
-mod folder;
 mod gpu_access;
 mod index_hint;
 mod inheritance;
-mod inputs;
 mod isolation;
-mod kept_tmp;
 mod kernels;
-mod merge;
-mod models;
 mod mount_points;
-mod observed_run;
-mod orphans;
 mod prepare;
 mod refused_logins;
 mod replica;
-mod sent_matches;
-mod set_aside;
+mod replica_table;
 mod shared;
 mod shim_link;
 mod stacks;
@@ -36,7 +25,6 @@ mod standby;
 mod storage_limits;
 mod sweep;
 mod torn;
-mod trial_folder;
 mod usage;
 mod warm;
 
@@ -46,6 +34,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_files::{MovedOutputs, StoppedRun, WorkingFolder, directory, rights};
 use muster_folders::outputs::CopyRecords;
 use muster_model::{
     Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, RankStacks, ReplicaId, ResourceName,
@@ -56,23 +45,14 @@ use muster_proto::v1 as wire;
 use muster_service::Tasks;
 use muster_shim::record::{self, LAUNCH_FILE, Launch};
 
-pub(crate) use self::config::CLAIMS;
-use super::contract::{LeaseDeadline, OpenedRuntime, ReplicaUsage, Runtime, WorkingFolder};
+use super::contract::{LeaseDeadline, OpenedRuntime, ReplicaUsage, Runtime};
 use super::images::Images;
 use super::logs::{LogError, LogQuery, LogStream};
 pub use adopt::Error;
-pub(crate) use bases::release as release_copy;
 pub use config::{Config, ShimCommand};
-pub(crate) use directory::{ACCOUNTS_DIR, highest_account};
-pub(crate) use folder::NAME_FILE;
 pub use inheritance::Inheritance;
 pub(crate) use kernels::{KERNELS_DIR, KernelCache};
-pub(crate) use merge::moved::{LIST_FILE, moved_list};
-pub(crate) use merge::{MERGE_REQUEST_PREFIX, ORIGINALS_DIR, REPLACED_DIR};
-pub(crate) use models::MODELS_DIR;
 use muster_machine::GpuOffer;
-pub(crate) use observed_run::KEPT_DIR;
-pub(crate) use orphans::ORPHANS_DIR;
 use replica::Origin;
 use shared::Shared;
 
@@ -96,10 +76,10 @@ impl ProcessRuntime {
         tasks: Tasks,
     ) -> Result<OpenedRuntime<Self>, Error> {
         let (shared, events) = Shared::open(config, images, tasks).await?;
-        bases::recover_all(&shared).await;
+        shared.files.recover().await;
         let adopted = adopt::adopt(&shared).await?;
         shared.remove_groups_on_shutdown();
-        bases::start_settling(&shared);
+        shared.files.start_upkeep();
         Ok(OpenedRuntime { runtime: Self { shared }, adopted, events })
     }
 
@@ -187,7 +167,7 @@ impl Runtime for ProcessRuntime {
     }
 
     fn account(&self, job: &Uid) -> Option<Account> {
-        isolation::recorded_account(&self.shared.data, job)
+        rights::recorded_account(&self.shared.data, job)
     }
 
     fn logs(&self, query: &LogQuery) -> Result<LogStream, LogError> {
@@ -217,11 +197,11 @@ impl Runtime for ProcessRuntime {
             // A generation that could not be started has no log, and leaves the earlier files.
             self.shared.logs(&LogQuery { generation: None, ..query.clone() })?;
         }
-        isolation::working_folder(&self.shared, &query.job, submitted).map_err(LogError::Folder)
+        self.shared.files.working_folder(&query.job, submitted).map_err(LogError::Folder)
     }
 
     fn copy_records(&self, job: &Uid, path: &Path) -> io::Result<CopyRecords> {
-        merge::copy_records(&self.shared, job, path)
+        self.shared.files.copy_records(job, path)
     }
 
     fn kept_tmp(&self, job: &Uid) -> io::Result<Option<PathBuf>> {
@@ -231,17 +211,17 @@ impl Runtime for ProcessRuntime {
 
     fn files_of_run(
         &self,
-        run: &super::StoppedRun<'_>,
+        run: &StoppedRun<'_>,
         path: Option<&Path>,
     ) -> io::Result<muster_folders::outputs::RunFiles> {
-        observed_run::find_files(&self.shared, run, path)
+        self.shared.files.files_of_run(run, path)
     }
 
     fn outputs_of_run(
         &self,
-        run: &super::StoppedRun<'_>,
+        run: &StoppedRun<'_>,
     ) -> io::Result<Vec<muster_folders::outputs::Entry>> {
-        observed_run::list_outputs(&self.shared, run)
+        self.shared.files.outputs_of_run(run)
     }
 
     fn is_running(&self, query: &LogQuery) -> bool {
@@ -253,20 +233,20 @@ impl Runtime for ProcessRuntime {
     }
 
     fn folder_copies(&self) -> Option<Arc<dyn muster_blobs::Source>> {
-        Some(Arc::new(merge::CopySource(Arc::clone(&self.shared))))
+        Some(self.shared.files.folder_copies())
     }
 
-    fn take_over(&self, moved: &super::MovedOutputs<'_>) -> io::Result<()> {
-        merge::moved::take_over(&self.shared, moved)
+    fn take_over(&self, moved: &MovedOutputs<'_>) -> io::Result<()> {
+        self.shared.files.take_over(moved)
     }
 
     fn answer_for_claim(
         &self,
         claim: wire::ClaimWanted,
         question: wire::OutputsQuestion,
-        mut output: &mut (dyn io::Write + Send),
+        output: &mut (dyn io::Write + Send),
     ) -> io::Result<()> {
-        merge::claims::answer(&self.shared, claim, question, &mut output)
+        self.shared.files.answer_for_claim(claim, question, output)
     }
 
     fn trial_folder(&self, query: &LogQuery) -> io::Result<WorkingFolder> {

@@ -132,6 +132,8 @@ pub(crate) enum AgentMessage {
 #[derive(Debug, Default)]
 pub(crate) struct TestImages;
 
+impl muster_files::Sources for TestImages {}
+
 impl Images for TestImages {
     fn environment_for(
         &self,

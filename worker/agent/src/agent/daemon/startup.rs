@@ -259,7 +259,7 @@ fn add_labels(machine: &mut Machine, config: &Config, containers: &Containers) {
 fn step_folders(config: &Config, machine: &Machine, link: &Link) -> Result<StepFolders, Error> {
     let data =
         std::fs::canonicalize(&config.data).map_err(|error| directory_error(config, error))?;
-    let claims = config.claims.clone().unwrap_or_else(|| data.join(crate::runtime::CLAIMS));
+    let claims = config.claims.clone().unwrap_or_else(|| data.join(muster_files::CLAIMS));
     let credentials = link.credentials().clone();
     Ok(StepFolders::new(&data, claims, config.isolates_users, machine.boot_id.clone(), credentials))
 }
@@ -437,7 +437,7 @@ fn blob_service(
     tasks: &Tasks,
 ) -> Result<BlobService, Error> {
     let images = local_images(&images_folder(&config.environments.root), tasks);
-    let models = muster_models::Store::new(config.data.join(crate::runtime::MODELS_DIR));
+    let models = muster_models::Store::new(config.data.join(muster_files::MODELS_DIR));
     Ok(BlobService {
         folders: Some(folders.source()?),
         images: Some(images),

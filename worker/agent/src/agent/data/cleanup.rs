@@ -5,10 +5,10 @@ use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_blobs::Digest;
+use muster_files::NAME_FILE;
 use muster_proto::v1 as wire;
 
 use super::{FOLDERS_DIR, Layout, NodeData};
-use crate::runtime::NAME_FILE;
 
 impl NodeData {
     /// Evicts what nothing needs. Blocks.

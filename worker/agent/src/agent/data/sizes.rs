@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use muster_files::{ORIGINALS_DIR, REPLACED_DIR};
 use muster_folders::List;
 use muster_folders::outputs::{CopyRecords, Scan};
 use muster_model::data::DataKind;
@@ -16,7 +17,6 @@ use parking_lot::{Condvar, Mutex};
 
 use super::inventory::Directory;
 use super::{Layout, NodeData};
-use crate::runtime::{ORIGINALS_DIR, REPLACED_DIR};
 
 /// After measuring everything, the agent rests for this many times as long as that took.
 const REST_FACTOR: u32 = 20;
@@ -201,7 +201,7 @@ impl Layout {
         let usage = if directory.kind == DataKind::Outputs { share_of } else { muster_disk::usage };
         // Empty files occupy nothing.
         let bytes = usage(&directory.path).max(u64::from(!is_empty(&directory.path)));
-        let copies = directory.path.join(crate::runtime::KEPT_DIR);
+        let copies = directory.path.join(muster_files::KEPT_DIR);
         let has_copies =
             kind == DataKind::Logs && copies.symlink_metadata().is_ok_and(|it| it.is_dir());
         let output_bytes = if has_copies { usage(&copies).min(bytes) } else { 0 };
@@ -224,8 +224,7 @@ impl Layout {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
                 name => name?,
             };
-            let sent =
-                (self.find_list)(&name).or_else(|| crate::runtime::moved_list(folder, &name));
+            let sent = (self.find_list)(&name).or_else(|| muster_files::moved_list(folder, &name));
             let Some(sent) = sent else { return Ok(true) };
 
             // What the job has written next to its copy is an output, too.

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use muster_blobs::{BlobRequest, Chunks, Source};
 use muster_disk::{Durability, rename_new};
+use muster_files::{LIST_FILE, MovedOutputs};
 use muster_folders::tree::{self, Sender};
 use muster_model::annotations::SHARED_CLAIMS;
 use muster_model::data::DataKind;
@@ -35,7 +36,7 @@ use tonic::Status;
 use super::{Layout, NodeData, checked, kind_of, open_directory, path_in};
 use crate::agent::blobs::other_agent;
 use crate::agent::trees::{TreeName, fetch_tree};
-use crate::runtime::{LIST_FILE, MovedOutputs, Runtime};
+use crate::runtime::Runtime;
 
 const TRANSFER: TaskKind =
     TaskKind { name: "move-data", on_stop: OnStop::Abort, on_end: OnEnd::Log };

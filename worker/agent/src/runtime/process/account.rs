@@ -5,6 +5,7 @@ use std::ffi::CString;
 use std::path::Path;
 use std::sync::Arc;
 
+use muster_files::rights::ReplicaAccount;
 use muster_model::{Identity, LaunchSpec, NAMESPACE_IDS, RunAs};
 use muster_privileges::{Account, Confinement, FALLBACK_NAMESPACE_IDS, TEMPORARY_IDS};
 use muster_shim::Failure;
@@ -12,21 +13,6 @@ use nix::unistd::{Uid, User, getgrouplist};
 
 use super::directory::DataDirectory;
 use super::shared::Shared;
-
-/// The account that a replica runs as.
-#[derive(Debug, Clone)]
-pub(super) struct ReplicaAccount {
-    pub(super) account: Account,
-    /// Whether it is missing from the node's user database.
-    pub(super) is_numeric: bool,
-    pub(super) namespace_group: u32,
-    /// Whether containers that run from their image may run as its user, who may be root.
-    pub(super) allows_root: bool,
-    /// What the job's owner should know about the choice.
-    pub(super) notices: Vec<String>,
-    /// The models, and the copies of input artifacts, that the replica uses.
-    pub(super) cached_paths: Vec<std::path::PathBuf>,
-}
 
 /// Returns the account that a replica runs as, or `None` if that is the agent's user.
 pub(super) async fn choose_on_node(

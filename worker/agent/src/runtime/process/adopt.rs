@@ -18,6 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_agent_core::{Observation, Update};
+use muster_files::{Found, kept_tmp};
+use muster_files::{Found, kept_tmp};
 use muster_model::ExitStatus;
 use muster_model::observation::RunReport;
 use muster_shim::protocol::{Report, Stage};
@@ -28,7 +30,6 @@ use tracing::{info, warn};
 
 use super::directory;
 use super::gpu_access;
-use super::observed_run::{self, Found};
 use super::replica::{self, Origin};
 use super::shared::{Key, Shared};
 use super::shim_link::ShimLink;
@@ -259,7 +260,7 @@ async fn end_observed_runs(
         };
         replicas.push((Launch::clone(launch), found));
     }
-    observed_run::end_unseen(shared, replicas).await
+    shared.files.end_unseen(replicas).await
 }
 
 async fn adopt_exited(
@@ -269,7 +270,7 @@ async fn adopt_exited(
 ) -> AdoptedReplica {
     let spec = launch.spec.clone();
     // No event may follow an exit, so a failure is only in the log.
-    super::kept_tmp::keep(&shared.data, &launch).await;
+    kept_tmp::keep(&shared.data, &launch).await;
     replica::spawn(shared, Origin::Ended(launch));
     AdoptedReplica { spec, state: Some(state), updates: Vec::new() }
 }

@@ -7,13 +7,11 @@ use std::time::Duration;
 use muster_agent_core::launch::{
     NodeFacts, PrivateIndex, host_variables, portable_variables, private_indexes,
 };
+use muster_files::CLAIMS;
 use muster_machine::{CgroupOptions, GpuOffer, Machine, gpu_isolation_setting};
 use muster_model::GpuVendor;
 
 const MAX_LOG_FILE_BYTES: u64 = 64 << 20;
-
-/// The default directory for claims, relative to the data directory.
-pub(crate) const CLAIMS: &str = "claims";
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 

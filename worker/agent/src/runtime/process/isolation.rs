@@ -1,22 +1,20 @@
 //! Prepares what a replica's account may reach on a node that isolates users.
 
-use std::fs::{self, DirBuilder, Permissions};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, lchown};
+use std::fs;
+use std::io;
+use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::{NodeFacts, value_of};
-use muster_disk::{Durability, write_atomic_private};
-use muster_model::{LaunchSpec, NAMESPACE_IDS, Uid, VolumeSource};
+use muster_files::rights::{ReplicaAccount, share_claims};
+use muster_model::{LaunchSpec, VolumeSource};
 use muster_privileges::{Account, Confinement, ownership};
-use muster_shim::record::{self, Isolation, LAYERS_DIR, Launch};
+use muster_shim::record::{Isolation, LAYERS_DIR, Launch};
 use muster_shim::{AGENT_SOCKET, BINARY_VARIABLE, Failure};
 
-use super::account::ReplicaAccount;
 use super::directory::{self, DataDirectory};
 use super::prepare::Environments;
 use super::shared::Shared;
-use crate::runtime::WorkingFolder;
 use crate::runtime::images::Source;
 
 /// The agent's variables that name its own files. Sharing a cache of models would let one user
@@ -32,43 +30,6 @@ const PERSONAL_VARIABLES: [&str; 9] = [
     "HF_HUB_CACHE",
     "TRANSFORMERS_CACHE",
 ];
-
-/// Returns the rights with which the agent opens the files that a job names.
-pub(super) fn file_rights(data: &DataDirectory, job: &Uid, account: Account) -> Confinement {
-    let folders = [data.copies_of(job), data.kept_tmp_of(job), data.logs_of(job)];
-    Confinement::new(account, folders.into_iter().filter(|folder| folder.exists()).collect())
-}
-
-/// Returns the folder in which a job runs on this node, with the rights to read its files.
-pub(super) fn working_folder(
-    shared: &Shared,
-    job: &Uid,
-    submitted: &Path,
-) -> io::Result<WorkingFolder> {
-    let data = &shared.data;
-    // A job that ran before the node began to isolate users has no account.
-    let account = recorded_account(data, job).unwrap_or_else(Account::anonymous);
-    let is_confined = shared.config.isolates_users && account.uid != 0;
-    let rights = is_confined.then(|| file_rights(data, job, account));
-    Ok(WorkingFolder { rights, ..super::folder::working_folder(data, job, submitted)? })
-}
-
-/// Records the account of a job, for as long as it has logs. `None` stands for root.
-pub(super) fn record_account(
-    data: &DataDirectory,
-    job: &Uid,
-    account: Option<&Account>,
-) -> io::Result<()> {
-    let root = Account::numeric("root".into(), 0, "/".into());
-    let json = serde_json::to_vec(account.unwrap_or(&root))?;
-    write_atomic_private(&data.account_of(job), &json, Durability::Buffered)
-}
-
-/// Returns the account that a job last ran as on this node.
-pub(super) fn recorded_account(data: &DataDirectory, job: &Uid) -> Option<Account> {
-    let name = Some(job.0.as_str()).filter(|name| directory::is_safe_component(name))?;
-    record::read(&data.accounts(), name).ok()?
-}
 
 /// Fills in how a replica is confined, and prepares the directories that it shares with others.
 pub(super) fn plan(
@@ -173,46 +134,4 @@ fn create_home(account: &Account) -> io::Result<()> {
 
 fn has_claims(spec: &LaunchSpec) -> bool {
     spec.role.pod.volumes.iter().any(|volume| matches!(volume.source, VolumeSource::Claim { .. }))
-}
-
-/// Makes sure that the directory `claims` in `root` belongs to the group of the job's namespace.
-pub(super) fn share_claims(root: &Path, claims: &Path, chosen: &ReplicaAccount) -> io::Result<()> {
-    let group = chosen.namespace_group;
-    let create = || {
-        DirBuilder::new().mode(0o700).create(claims)?;
-        lchown(claims, None, Some(group))
-            .and_then(|()| fs::set_permissions(claims, Permissions::from_mode(0o2770)))
-            .inspect_err(|_| drop(fs::remove_dir(claims)))
-    };
-
-    // Ids are assigned in ascending order. A deleted namespace's files must not go to its
-    // successor.
-    if let Ok(found) = fs::symlink_metadata(claims)
-        && (NAMESPACE_IDS.start..group).contains(&found.gid())
-    {
-        // If this fails, the check below refuses the directory.
-        let _ = fs::rename(claims, claims.with_extension(found.gid().to_string()));
-    }
-
-    let found = match fs::symlink_metadata(claims) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            // Storage that squashes root may let the account create it.
-            let as_account = Confinement::new(chosen.account.clone(), Vec::new());
-            let created = create().or_else(|_| as_account.access_files(create).flatten());
-            // Another replica may have been faster.
-            fs::symlink_metadata(claims).map_err(|error| created.err().unwrap_or(error))?
-        }
-        found => found?,
-    };
-    if found.is_dir() && found.gid() == group {
-        return Ok(());
-    }
-
-    // Where others can create directories, this one may be a neighbour's.
-    let is_open = fs::metadata(root)?.mode() & 0o022 != 0;
-    if !found.is_dir() || is_open || NAMESPACE_IDS.contains(&found.gid()) {
-        return Err(io::Error::other("it was not created for the namespace's group"));
-    }
-
-    ownership::share(claims, group)
 }

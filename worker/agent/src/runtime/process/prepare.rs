@@ -13,6 +13,8 @@ use std::time::Instant;
 
 use muster_agent_core::launch::{self, NodeFacts};
 use muster_environments::{JobHistory, Users};
+use muster_files::{WorkLock, kept_tmp};
+use muster_files::{WorkLock, kept_tmp};
 use muster_host::paths::names_file_in;
 use muster_machine::GpuOffer;
 use muster_model::package_pins::PackagePins;
@@ -30,13 +32,13 @@ use muster_shim::record::{
 };
 use tokio::sync::oneshot;
 
-use super::account::ReplicaAccount;
 use super::devices::Allocation;
 use super::kernels::KernelCache;
+use super::rights::ReplicaAccount;
 use super::shared::{Key, Shared};
 use super::shim_link::ShimLink;
-use super::{directory, gpu_access, inheritance, isolation, kept_tmp};
-use crate::runtime::images::{ExecutionEnvironment, Gang, ImageLock, ImageRequest, Logins, Source};
+use super::{directory, gpu_access, inheritance, isolation};
+use crate::runtime::images::{ExecutionEnvironment, Gang, ImageRequest, Logins, Source};
 
 /// Tracks work on an image. The work ends soon after the last replica stops waiting for it. The
 /// daemon waits for that, so that no uv process is left behind.
@@ -122,7 +124,7 @@ async fn environment(
     chosen: Option<&ReplicaAccount>,
 ) -> Result<ExecutionEnvironment, Failure> {
     let pod = &spec.role.pod;
-    let ImageLock { lock, cancel_guard } = shared.image_locks.get(image, &pod.annotations);
+    let WorkLock { lock, cancel_guard } = shared.image_locks.get(image, &pod.annotations);
     let guard = match Arc::clone(&lock).try_lock_owned() {
         Ok(guard) => guard,
         Err(_) => {
@@ -221,7 +223,7 @@ async fn environment(
 }
 
 fn file_rights(shared: &Shared, spec: &LaunchSpec, chosen: &ReplicaAccount) -> Confinement {
-    isolation::file_rights(&shared.data, &spec.job_uid, chosen.account.clone())
+    muster_files::rights::file_rights(&shared.data, &spec.job_uid, chosen.account.clone())
 }
 
 /// Whether a command refers to a script that is neither on this machine nor in a volume, so that
@@ -388,7 +390,7 @@ fn try_create_replica(
     let limits: Vec<Limits> = containers(&spec.role.pod).map(Limits::of).collect();
     let account = chosen.as_ref().map(|chosen| &chosen.account);
     if shared.config.isolates_users {
-        isolation::record_account(&shared.data, &spec.job_uid, account)
+        muster_files::rights::record_account(&shared.data, &spec.job_uid, account)
             .map_err(|error| failed("the record of the job's account", &error))?;
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use muster_agent_core::{Observation, Update};
+use muster_files::{Watch, find_model_change, kept_tmp};
 use muster_model::downloads::DownloadMode;
 use muster_model::{Exit, ExitStatus, LaunchSpec, Millis};
 use muster_models::InPlaceModel;
@@ -19,26 +20,19 @@ use muster_shim::record::{self, EXIT_FILE, ExitRecord, LAUNCH_FILE, Launch};
 use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
-use super::account::{self, ReplicaAccount};
+use super::account;
 use super::directory::{self, connect};
-use super::downloads;
-use super::folder;
 use super::gpu_access;
 use super::index_hint;
-use super::kept_tmp;
 use super::kernels;
-use super::merge;
-use super::models;
-use super::observed_run::{self, Watch, foreign_weights};
 use super::prepare::{self, Environments, Purpose, StartedShim};
-use super::sent_matches;
-use super::set_aside;
-use super::shared::{Handle, Key, NextStart, Orders, Shared};
+use super::replica_table::Handle;
+use super::rights::ReplicaAccount;
+use super::shared::{Key, NextStart, Orders, Shared};
 use super::shim_link::ShimLink;
 use super::standby;
 use super::storage_limits::StorageLimits;
 use super::sweep;
-use super::trial_folder;
 use crate::runtime::contract::EventKind;
 use crate::runtime::logs::remove_old_generations;
 
@@ -162,7 +156,7 @@ impl Replica {
             self.shared.emit_exit(self.key, &self.ended, exit).await;
         }
         if let Some(job) = job_with_claims {
-            merge::written_claims::record_end(&self.shared, &job, self.key, end).await;
+            self.shared.files.record_end_of_claims(&job, self.key, end).await;
         }
         reap(self.exiting_shim.take()).await;
         let removed = self.orders.wait_for(|orders| orders.remove).await.is_ok();
@@ -217,27 +211,18 @@ impl Replica {
         let prepared = async {
             super::mount_points::wait(&self.shared, self.key, &spec).await?;
             let mut chosen = self.choose_account(&spec).await?;
-            let owner = chosen.as_ref().map(|chosen| &chosen.account);
-            let spec = Box::pin(self.prepare_folder(spec, chosen.as_ref())).await?;
-            let spec = trial_folder::create(&self.shared, self.key, spec, owner).await?;
-            let (spec, leases) = Box::pin(downloads::provide(
-                &self.shared,
-                self.key,
-                spec,
-                chosen.as_mut(),
-                in_place,
-            ))
-            .await?;
+            let files = &self.shared.files;
+            let mut variables = self.shared.config.model_variables.clone();
+            variables.extend(crate::bucket_identity::variable(self.shared.data.path(), &spec));
+            let preparing = files.prepare(self.key, spec, chosen.as_mut(), variables, in_place);
+            let (spec, leases) = Box::pin(preparing).await?;
             if only_downloads {
                 let ready = Observation::Ready { store_port: None, free_port: None };
                 self.shared.observe(self.key, ready).await;
                 // The leases keep the files in the cache until the other nodes have theirs.
                 std::future::pending::<()>().await;
             }
-            let mut spec =
-                super::inputs::provide(&self.shared, self.key, spec, chosen.as_mut()).await?;
-            // What earlier steps have left in a claim must not count as written by this one.
-            Box::pin(merge::written_claims::run(&self.shared, &mut spec, chosen.as_ref())).await?;
+            let mut spec = Box::pin(files.prepare_inputs(self.key, spec, chosen.as_mut())).await?;
             let environments =
                 prepare::environments(&self.shared, self.key, &spec, chosen.as_ref()).await?;
             spec.downloads.packages = prepare::packages_of(&environments, &spec.downloads.packages);
@@ -291,31 +276,6 @@ impl Replica {
         Ok(Some((started, start_permit)))
     }
 
-    /// Gives the folder in which the replica runs the files that it starts with.
-    async fn prepare_folder(
-        &self,
-        mut spec: LaunchSpec,
-        chosen: Option<&ReplicaAccount>,
-    ) -> Result<LaunchSpec, Failure> {
-        let owner = chosen.map(|chosen| &chosen.account);
-        let mut order = merge::take_order(&mut spec)?;
-        if spec.role.pod.options().folder().is_none() {
-            order = None;
-        }
-
-        foreign_weights::refuse(&self.shared, &spec, owner).await?;
-        folder::reopen(&self.shared, &spec).await?;
-        let spec = set_aside::protect_files(&self.shared, self.key, spec, owner).await?;
-        let submitted = spec.submit_dir.clone();
-        let mut spec =
-            folder::materialize(&self.shared, self.key, spec, owner, order.is_some()).await?;
-        if let Some(order) = &order {
-            merge::run(&self.shared, &spec, order, chosen).await?;
-        }
-        sent_matches::exclude(&self.shared, &mut spec, submitted, owner).await?;
-        Ok(spec)
-    }
-
     /// Returns the account that the replica runs as, or `None` if that is the agent's user.
     async fn choose_account(&self, spec: &LaunchSpec) -> Result<Option<ReplicaAccount>, Failure> {
         let mut chosen = account::choose_on_node(&self.shared, spec).await?;
@@ -359,9 +319,9 @@ impl Replica {
         let key = self.key;
         let mut eviction = None;
         let is_adopted = shim.child.is_none() && shim.start_permit.is_none();
-        observed_run::begin_replica(&shared, key);
+        shared.files.begin_replica(key);
         let watch = tokio::select! {
-            watch = Watch::begin(&shared, key, &shim.launch, is_adopted) => watch,
+            watch = shared.files.watch(key, &shim.launch, is_adopted) => watch,
             // The program has not started, and may be waiting for the copies of another run.
             _ = self.orders.wait_for(|orders| orders.stop.is_some()), if !is_adopted => None,
         };
@@ -384,7 +344,7 @@ impl Replica {
         };
         let has_run = !matches!(exit.status, ExitStatus::NeverStarted);
         let has_succeeded = exit.status.is_success();
-        Box::pin(observed_run::end_replica(&shared, key, watch, has_run, has_succeeded)).await;
+        Box::pin(shared.files.end_replica(key, watch, has_run, has_succeeded)).await;
 
         kernels::release(&shared, &shim.launch);
 
@@ -547,8 +507,7 @@ impl Replica {
     /// it was loaded.
     async fn report_serving(&self, serving: bool, shim: &mut SupervisedShim) {
         if serving && shim.model_change.is_none() {
-            shim.model_change =
-                models::find_change(std::mem::take(&mut shim.models_in_place)).await;
+            shim.model_change = find_model_change(std::mem::take(&mut shim.models_in_place)).await;
         }
         if shim.model_change.is_some() {
             self.shared.order(self.key, |orders| orders.stop_within(Millis(0)));

@@ -11,40 +11,35 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_agent_core::Observation;
-use muster_model::{Exit, Fence, GenerationContext, Millis, ReplicaId, TrainingOrder, Uid};
+pub(super) use muster_files::Key;
+use muster_files::{Files, Replicas as _, WorkLocks};
+use muster_model::{Exit, GenerationContext, Millis, TrainingOrder, Uid};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::ModuleCopy;
 use muster_shim::machine::cgroup::Cgroups;
 use muster_shim::machine::memory::MemorySampler;
 use muster_shim::standby::Readiness;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 use tracing::warn;
 
 use super::adopt::Error;
-use super::bases::{self, Bases};
 use super::config::Config;
 use super::devices::Devices;
 use super::directory::{self, DataDirectory};
-use super::orphans;
 use super::refused_logins::RefusedLogins;
+use super::replica_table::{Handle, ReplicaTable};
 use super::standby::Standbys;
 use super::usage::MeasuredShim;
 use super::warm::ForkServers;
-use crate::runtime::contract::{EventKind, Events, LeaseDeadline, RuntimeEvent};
-use crate::runtime::images::{ImageLocks, Images};
+use crate::runtime::contract::{EventKind, Events, LeaseDeadline};
+use crate::runtime::images::Images;
 use crate::runtime::logs::{LogError, LogQuery, LogStream, LogWatcher};
-
-/// One replica in one generation.
-pub(super) type Key = (ReplicaId, Fence);
 
 /// How long to wait for the data directory's lock, which children of a killed agent may still hold.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
-
-const LOG_CLEANER: TaskKind =
-    TaskKind { name: "log-cleaner", on_stop: OnStop::Wait, on_end: OnEnd::Log };
 
 const GROUPS: TaskKind =
     TaskKind { name: "control-groups", on_stop: OnStop::Wait, on_end: OnEnd::Log };
@@ -78,48 +73,25 @@ pub(super) struct NextStart {
     pub(super) standby_shim: Option<MeasuredShim>,
 }
 
-#[derive(Debug)]
-pub(super) struct Handle {
-    orders: watch::Sender<Orders>,
-    /// The replica's directory.
-    path: PathBuf,
-    pub(super) log: PathBuf,
-    pub(super) ended: watch::Receiver<bool>,
-    next_start: Option<NextStart>,
-}
-
-impl Handle {
-    pub(super) fn new(
-        orders: watch::Sender<Orders>,
-        path: PathBuf,
-        log: PathBuf,
-        ended: watch::Receiver<bool>,
-    ) -> Self {
-        Self { orders, path, log, ended, next_start: None }
-    }
-}
-
 pub(super) struct Shared {
     pub(super) config: Config,
     pub(super) data: DataDirectory,
     pub(super) cgroups: Cgroups,
     pub(super) memory_sampler: MemorySampler,
     pub(super) images: Arc<dyn Images>,
-    pub(super) image_locks: ImageLocks,
-    pub(super) bases: Bases,
+    pub(super) image_locks: WorkLocks,
     pub(super) fork_servers: ForkServers,
     pub(super) refused_logins: RefusedLogins,
     pub(super) standbys: Standbys,
-    pub(super) observed_runs: super::observed_run::ObservedRuns,
     /// `None` if it could not be written, for example on a full disk.
     pub(super) module: Option<ModuleCopy>,
     pub(super) tasks: Tasks,
     pub(super) starts: Arc<Semaphore>,
     devices: Mutex<Devices>,
-    replicas: Mutex<BTreeMap<Key, Handle>>,
+    pub(super) files: Files,
+    replicas: Arc<ReplicaTable>,
     /// The jobs that have been warned that limits are not enforced.
     warned_jobs: Mutex<BTreeSet<Uid>>,
-    events: mpsc::Sender<RuntimeEvent>,
     watcher: LogWatcher,
     /// `None` for a runtime that only reads.
     _lock: Option<OwnedFd>,
@@ -174,6 +146,14 @@ impl Shared {
     ) -> (Self, Events) {
         let watcher = LogWatcher::start(&tasks);
         let (events_tx, events) = Events::channel();
+        let replicas = Arc::new(ReplicaTable::new(events_tx));
+        let files_config = muster_files::Config {
+            node_name: config.node.name.clone(),
+            claims: config.claims.clone(),
+            isolates_users: config.isolates_users,
+        };
+        let files =
+            Files::new(files_config, data.clone(), images.clone(), replicas.clone(), tasks.clone());
         let shared = Self {
             devices: Mutex::new(Devices::new(config.gpus.clone())),
             module: None,
@@ -182,17 +162,15 @@ impl Shared {
             cgroups: Cgroups::default(),
             memory_sampler: MemorySampler::default(),
             images,
-            image_locks: ImageLocks::default(),
-            bases: Bases::default(),
+            image_locks: WorkLocks::default(),
             fork_servers: ForkServers::default(),
             refused_logins: RefusedLogins::default(),
             standbys: Standbys::from_environment(),
             tasks,
             starts: Arc::new(Semaphore::new(max_concurrent_starts())),
-            replicas: Mutex::default(),
-            observed_runs: Default::default(),
+            files,
+            replicas,
             warned_jobs: Mutex::default(),
-            events: events_tx,
             watcher,
             _lock: None,
         };
@@ -219,14 +197,12 @@ impl Shared {
     }
 
     pub(super) fn replicas(&self) -> MutexGuard<'_, BTreeMap<Key, Handle>> {
-        self.replicas.lock()
+        self.replicas.handles()
     }
 
     /// The directories of all replicas that have not ended.
     pub(super) fn directories(&self) -> Vec<(Key, PathBuf)> {
-        let replicas = self.replicas();
-        let live = replicas.iter().filter(|(_, handle)| !*handle.ended.borrow());
-        live.map(|(key, handle)| (*key, handle.path.clone())).collect()
+        self.replicas.directories()
     }
 
     pub(super) fn directory(&self, key: Key) -> Option<PathBuf> {
@@ -235,7 +211,7 @@ impl Shared {
 
     /// Whether a replica exists and has not ended.
     pub(super) fn is_live(&self, key: Key) -> bool {
-        self.replicas().get(&key).is_some_and(|handle| !*handle.ended.borrow())
+        self.replicas.is_live(key)
     }
 
     pub(super) fn next_start(&self, key: Key) -> Option<NextStart> {
@@ -258,9 +234,8 @@ impl Shared {
         self.devices.lock()
     }
 
-    pub(super) async fn emit(&self, (id, fence): Key, kind: EventKind) {
-        // The send fails only while the agent is shutting down. The next agent queries the shims.
-        let _ = self.events.send(RuntimeEvent { id, fence, kind }).await;
+    pub(super) async fn emit(&self, key: Key, kind: EventKind) {
+        self.replicas.emit(key, kind).await;
     }
 
     pub(super) async fn observe(&self, key: Key, observation: Observation) {
@@ -268,12 +243,8 @@ impl Shared {
     }
 
     /// Emits a progress event, unless the channel is full or the replica has exited.
-    pub(super) fn report_progress(&self, (id, fence): Key, text: String) {
-        let replicas = self.replicas();
-        if replicas.get(&(id, fence)).is_some_and(|handle| !*handle.ended.borrow()) {
-            let kind = EventKind::Progress { text };
-            let _ = self.events.try_send(RuntimeEvent { id, fence, kind });
-        }
+    pub(super) fn report_progress(&self, key: Key, text: String) {
+        self.replicas.report_progress(key, text);
     }
 
     /// Emits the exit of a replica, which is its last event.
@@ -303,48 +274,14 @@ impl Shared {
         if !directory::is_safe_component(&job.0) {
             return;
         }
-        let _ = fs::remove_file(self.data.account_of(job));
-        // Remove the logs last, so that the next agent repeats an interrupted removal.
-        let folders =
-            [self.data.folder_of(job), self.data.claim_merges_of(job), self.data.logs_of(job)];
-        let downloads = super::merge::written_claims::downloads_of(&self.config.claims, job);
-        let data = self.data.clone();
-        let job = job.clone();
-        self.tasks.spawn(LOG_CLEANER, async move {
-            let removed = tokio::task::spawn_blocking(move || {
-                // The claims may be on a mount that is slow, or closed to the agent.
-                if data.claim_merges_of(&job).exists() && downloads.exists() {
-                    muster_disk::remove_tree(&downloads).map_err(|error| {
-                        format!("cannot delete {}: {error}", downloads.display())
-                    })?;
-                }
-                bases::release(data.path(), &job)
-                    .map_err(|error| format!("cannot release the folder of job {job}: {error}"))?;
-                folders.iter().try_for_each(|folder| {
-                    muster_disk::remove_tree(folder)
-                        .map_err(|error| format!("cannot delete {}: {error}", folder.display()))
-                })
-            });
-            removed.await.unwrap_or_else(|panic| Err(panic.to_string()))
-        });
+        self.files.remove_job(job);
     }
 
     pub(super) fn orphan_files(&self, job: &Uid) {
         if !directory::is_safe_component(&job.0) {
             return;
         }
-        let moved = orphans::create_folder(&self.data, &job.0).and_then(|folder| {
-            let files = self.data.folder_of(job);
-            if files.exists() {
-                bases::remove_overlay(&self.data, job)?;
-                fs::rename(files, folder.join("files"))?;
-            }
-            // Move the logs last, so that the next session repeats an interrupted move.
-            fs::rename(self.data.logs_of(job), folder.join("logs"))?;
-            Ok(folder)
-        });
-
-        match moved {
+        match self.files.orphan_job(job) {
             Ok(folder) => {
                 warn!(path = %folder.display(), "the restored coordinator does not know a job; its \
                     files were set aside");

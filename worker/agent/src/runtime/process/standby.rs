@@ -22,9 +22,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::account::ReplicaAccount;
 use super::directory;
 use super::prepare::{Environments, StartedShim, users_of};
+use super::rights::ReplicaAccount;
 use super::shared::{Key, Shared};
 use crate::runtime::contract::EventKind;
 use cores::IdleCores;

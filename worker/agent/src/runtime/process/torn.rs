@@ -9,7 +9,6 @@ use muster_shim::record;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tracing::warn;
 
-use super::orphans;
 use super::shared::Shared;
 
 /// The content of a record's file.
@@ -64,7 +63,7 @@ pub(super) fn has_processes(shared: &Shared, directory: &Path) -> io::Result<boo
 /// Moves the directory of a replica that has no processes to the orphaned files.
 pub(super) fn set_aside(shared: &Shared, directory: &Path) -> io::Result<()> {
     let name = directory.file_name().unwrap_or_default().to_string_lossy();
-    let folder = orphans::create_folder(&shared.data, &name)?;
+    let folder = muster_files::orphans::create_folder(&shared.data, &name)?;
     fs::rename(directory, folder.join("replica"))?;
     warn!(
         path = %folder.display(),

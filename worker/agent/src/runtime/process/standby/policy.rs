@@ -5,7 +5,6 @@ use muster_model::{Millis, RestartPolicy};
 use muster_shim::record::Launch;
 use tracing::warn;
 
-use crate::runtime::process::kept_tmp;
 use crate::runtime::process::warm::main_index;
 
 const DELAY_VARIABLE: &str = "MUSTER_STANDBY_AFTER";
@@ -58,7 +57,10 @@ pub(super) fn delay_for(launch: &Launch, timing: Timing) -> Result<Millis, &'sta
         (pod.is_service() || pod.has_private_ports(), "it is a service"),
         (launch.spec.metrics.is_some(), "it is a trial or a pipeline step"),
         (plan.engine.is_some() || plan.image.is_some(), "it runs from an image"),
-        (kept_tmp::named::is_restored(launch), "it gets its temporary files back when it restarts"),
+        (
+            muster_files::kept_tmp::named::is_restored(launch),
+            "it gets its temporary files back when it restarts",
+        ),
         (
             role.restart_arguments_with_patterns().is_some(),
             "its next arguments depend on its files",

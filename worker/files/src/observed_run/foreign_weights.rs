@@ -1,0 +1,208 @@
+//! Keeps a program with its own checkpoints from continuing with the weights of another run.
+//!
+//! Runs often share a file that no restart reads, such as an exported model. So a start is refused
+//! only if its arguments select the other run's file, or if the job has no other weights. In all
+//! other cases, the observation of the run warns about the overwritten files.
+
+use std::ffi::OsStr;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use muster_model::observation::{Output, Writer};
+use muster_model::{LaunchSpec, RestartArguments, SetAside, Uid, matches_name};
+use muster_privileges::{Account, Confinement, access_files};
+use muster_shim::Failure;
+
+use super::ledger::Ledger;
+use super::outputs::{Record, names_of};
+use super::places::folder_of;
+use super::{SCAN_TIMEOUT, Shared, in_background};
+use crate::merge::written_claims::is_log;
+use crate::rights;
+
+const WEIGHT_EXTENSIONS: [&str; 8] =
+    [".safetensors", ".bin", ".pt", ".pth", ".pth.tar", ".ckpt", ".keras", ".h5"];
+
+/// Refuses to continue a run in place if another run has overwritten the weights that it needs.
+pub(crate) async fn refuse(
+    shared: &Arc<Shared>,
+    spec: &LaunchSpec,
+    account: Option<&Account>,
+) -> Result<(), Failure> {
+    let is_in_place = spec.observes_run() && spec.role.pod.options().folder().is_none();
+    let Some(directory) = spec.submit_dir.clone() else { return Ok(()) };
+    if !is_in_place || !continues_from_own_files(spec) {
+        return Ok(());
+    }
+
+    let job = spec.job_uid.clone();
+    let rights = account.map(|it| rights::file_rights(&shared.data, &job, it.clone()));
+    let shared = Arc::clone(shared);
+    // Admission has warned about arguments that cannot be used.
+    let arguments = spec.role.pod.options().restart_arguments().ok().flatten();
+    let search =
+        move || find(&shared, &job, directory.as_ref(), arguments.as_ref(), rights.as_ref());
+    // If the search fails, so does the observation of the run, which tells the user.
+    let Some(Some(Overwritten { path, run, all })) = in_background(SCAN_TIMEOUT, search).await
+    else {
+        return Ok(());
+    };
+    let name = &spec.job.name;
+    Err(Failure::permanent(format!(
+        "{run} has overwritten {all} since this job last ran, so the program would continue from \
+         that run's weights; put each file back, as with `muster cp {name}:{path} {path}`, or move \
+         it away, and then resume the job"
+    )))
+}
+
+/// Whether the job has arguments for restarts, or its user has asked to continue from its files.
+fn continues_from_own_files(spec: &LaunchSpec) -> bool {
+    let order = SetAside::take_from(&mut spec.role.pod.annotations.clone());
+    spec.role.main_env.iter().any(|variable| variable.name == RestartArguments::VARIABLE)
+        || matches!(order, Ok(Some(SetAside { is_resumed: true, .. })))
+}
+
+/// A file of a job, and the run that has written its present version.
+struct Overwritten {
+    path: String,
+    run: String,
+    /// Names all overwritten weights of the job, because the program may load several.
+    all: String,
+}
+
+/// Blocks.
+fn find(
+    shared: &Shared,
+    job: &Uid,
+    directory: &Path,
+    arguments: Option<&RestartArguments>,
+    rights: Option<&Confinement>,
+) -> io::Result<Option<Overwritten>> {
+    let folder = access_files(rights, || folder_of(directory, None))??;
+    let ledger = Ledger::read(&shared.data, &folder)?;
+    access_files(rights, || {
+        let Some(record) = Record::read(&shared.data.logs_of(job))? else { return Ok(None) };
+        let other_run = |path: &str| ledger.other_runs(job, &folder, path.as_ref()).pop();
+        let is_overwritten = |it: &&Output| holds_weights(it) && other_run(&it.path).is_some();
+        let sources = sources(&record.outputs, &folder, arguments);
+        let lost = lost_weights(&sources, |it| other_run(&it.path).is_none());
+        Ok(lost.and_then(|Output { path, .. }| {
+            let all = names_of(record.outputs.iter().filter(is_overwritten))?;
+            Some(Overwritten {
+                path: path.clone(),
+                run: other_run(path)?.entry.describe_run(),
+                all,
+            })
+        }))
+    })?
+}
+
+/// Returns the outputs from which the job's program may continue, the newest last. Blocks.
+fn sources<'a>(
+    outputs: &'a [Output],
+    folder: &Path,
+    arguments: Option<&RestartArguments>,
+) -> Vec<&'a Output> {
+    let with_time = |output: &'a Output| {
+        let modified = folder.join(&output.path).metadata().ok()?.modified().ok()?;
+        Some((modified, output))
+    };
+    let mut dated = Vec::from_iter(outputs.iter().filter_map(with_time));
+    dated.sort_by_key(|(modified, _)| *modified);
+    let all = dated.into_iter().map(|(_, output)| output).filter(|it| !is_log(it.path.as_ref()));
+
+    let Some(arguments) = arguments else { return all.collect() };
+    let is_selected =
+        |it: &&Output| holds_weights(it) && selects(arguments, folder, &folder.join(&it.path));
+    if let Some(newest) = all.clone().rfind(is_selected) {
+        return vec![newest];
+    }
+    if arguments.patterns().next().is_some() {
+        return Vec::new();
+    }
+    let is_named = |it: &&Output| {
+        values(arguments).any(|value| folder.join(&it.path).starts_with(folder.join(value)))
+    };
+    let named = Vec::from_iter(all.clone().filter(is_named));
+    if named.is_empty() { all.collect() } else { named }
+}
+
+/// Returns the newest file of weights, if no intact source can take its place.
+///
+/// A program may keep its state in any format, but that state is about as large as its weights.
+fn lost_weights<'a>(
+    sources: &[&'a Output],
+    is_intact: impl Fn(&Output) -> bool,
+) -> Option<&'a Output> {
+    let (intact, overwritten): (Vec<_>, Vec<_>) =
+        sources.iter().copied().partition(|it| is_intact(it));
+    let newest = overwritten.into_iter().rfind(|it| holds_weights(it))?;
+    let has_replacement = intact.iter().any(|it| holds_weights(it) || it.size > newest.size / 2);
+    (!has_replacement).then_some(newest)
+}
+
+fn holds_weights(output: &Output) -> bool {
+    output.files.is_none()
+        && output.writer != Writer::Unknown
+        && WEIGHT_EXTENSIONS.iter().any(|extension| output.path.ends_with(extension))
+}
+
+/// Whether an argument names a file, or has a pattern that matches it or one of its directories.
+fn selects(arguments: &RestartArguments, folder: &Path, file: &Path) -> bool {
+    let matches = |pattern: &str| {
+        let mut names = file.iter().map(OsStr::to_string_lossy);
+        folder.join(pattern).iter().all(|part| {
+            names.next().is_some_and(|name| matches_name(&part.to_string_lossy(), &name))
+        })
+    };
+    values(arguments).any(|value| folder.join(value) == file) || arguments.patterns().any(matches)
+}
+
+/// Returns the words that may be paths.
+fn values(arguments: &RestartArguments) -> impl Iterator<Item = &str> {
+    let words = arguments.words.iter();
+    words
+        .map(|word| word.split_once('=').map_or(word.as_str(), |(_, value)| value))
+        .filter(|value| !value.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the weights that a run with these files has lost if `last/model.pt` is overwritten.
+    fn lost(files: &[(&str, u64)], argument: Option<&str>) -> Option<String> {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::create_dir(folder.path().join("last")).unwrap();
+        let write = |&(path, size): &(&str, u64)| {
+            std::fs::write(folder.path().join(path), "data").unwrap();
+            let writer = Writer::Observed;
+            let path = path.to_owned();
+            Output { path, files: None, link: None, size, modified_ns: 0, writer, is_kept: true }
+        };
+        let outputs = Vec::from_iter([("last/model.pt", 1000)].iter().chain(files).map(write));
+        let arguments = argument.map(|line| line.parse::<RestartArguments>().unwrap());
+        let sources = sources(&outputs, folder.path(), arguments.as_ref());
+        lost_weights(&sources, |it| it.path != "last/model.pt").map(|it| it.path.clone())
+    }
+
+    #[test]
+    fn weights_are_lost_unless_the_program_may_continue_from_another_file() {
+        let model = Some("last/model.pt");
+        for (files, argument, expected) in [
+            ([("log.txt", 20)], None, model),
+            ([("events.out.tfevents.1", 3000)], None, model),
+            ([("train.log", 20)], Some("--resume --log=train.log"), model),
+            ([("state.pkl", 3000)], None, None),
+            ([("adapter.pt", 20)], None, None),
+            ([("best.pt", 1000)], Some("--resume=last"), model),
+            ([("last/state.pkl", 3000)], Some("--resume=last"), None),
+            ([("last/state.pkl", 3000)], Some("--resume=last/model.pt"), model),
+            ([("state.pkl", 20)], Some("--resume=state.pkl"), None),
+        ] {
+            assert_eq!(lost(&files, argument).as_deref(), expected, "{files:?} {argument:?}");
+        }
+        assert_eq!(lost(&[("1.png", 400), ("2.png", 400)], None).as_deref(), model);
+    }
+}
