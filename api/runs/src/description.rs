@@ -59,6 +59,7 @@ impl Description {
             ("Note", mark.note.iter().flat_map(|note| note.lines()).map(str::to_owned).collect()),
             ("Marked", Vec::from_iter(mark.is_marked.then(|| "not deleted in bulk".to_owned()))),
             ("Repeats", self.run.repeats.iter().cloned().collect()),
+            ("Continues", self.run.continues.clone()),
             ("Settings", self.settings()),
             ("Result", metrics.collect()),
             ("Code", self.code()),

@@ -11,6 +11,17 @@ use crate::{JobPhase, RunNumber};
 
 /// The annotation in which a repetition names its run, such as `train@1`.
 pub const REPEATS: &str = "runs.muster.dev/repeats";
+/// The annotation in which a continuation names what came before it, one part in each line: an
+/// earlier run, or an earlier command of the same job.
+pub const CONTINUES: &str = "runs.muster.dev/continues";
+/// The annotation of a pod that continues from another run's files: when that run began, in
+/// milliseconds since the Unix epoch.
+pub const CONTINUED_SINCE: &str = "runs.muster.dev/continued-since";
+/// The annotation of a pod whose snapshot has a whole repository: the relative path of the folder
+/// from which it was submitted.
+pub const SUBFOLDER: &str = "runs.muster.dev/subfolder";
+/// The annotation of a repetition's pod: the paths that it may write to, one in each line.
+pub const SHARES: &str = "runs.muster.dev/shares";
 
 /// The command that keeps the replica of an interactive program running.
 pub const PLACEHOLDER_COMMAND: [&str; 2] = ["sleep", "infinity"];
@@ -40,6 +51,9 @@ pub struct RunSummary {
     /// The run that it repeats.
     #[serde(default)]
     pub repeats: Option<String>,
+    /// The lines of [`CONTINUES`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub continues: Vec<String>,
     /// It may have secrets if it was read from an old history.
     pub command: Vec<String>,
     pub directory: String,

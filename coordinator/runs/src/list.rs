@@ -5,7 +5,7 @@ use muster_apiserver::Caller;
 use muster_folders::Store;
 use muster_model::annotations::JobOptions;
 use muster_model::run_summary::{
-    LastValue, PLACEHOLDER_COMMAND, REPEATS, RunPhase, RunSummary, unescape,
+    CONTINUES, LastValue, PLACEHOLDER_COMMAND, REPEATS, RunPhase, RunSummary, unescape,
 };
 use muster_model::secrets::{asterisks, without_secrets};
 use muster_model::{ConditionType, JobId, JobPhase, ObjectMeta, Timestamp};
@@ -45,6 +45,7 @@ pub fn list(
 pub(crate) fn summary(state: &State, job: &Job) -> serde_json::Result<RunSummary> {
     let manifest: Value = serde_json::from_str(&job.manifest)?;
     let options = JobOptions::of(&manifest);
+    let continues = manifest.annotation(CONTINUES).unwrap_or_default().lines();
     let mut run = RunSummary {
         name: job.key.name.without_run().to_string(),
         uid: job.uid.to_string(),
@@ -53,6 +54,7 @@ pub(crate) fn summary(state: &State, job: &Job) -> serde_json::Result<RunSummary
         is_replaced: job.key.is_earlier_run(),
         program: options.run.map(str::to_owned),
         repeats: manifest.annotation(REPEATS).map(str::to_owned),
+        continues: Vec::from_iter(continues.map(str::to_owned)),
         command: without_secrets(typed_command(job, &manifest), asterisks),
         directory: options.submit_dir.unwrap_or_default().to_owned(),
         created_ms: job.created.0,

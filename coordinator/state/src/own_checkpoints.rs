@@ -76,6 +76,9 @@ impl State {
             return;
         }
 
+        if let Some(since) = role.pod.options().continued_since() {
+            add_restart_arguments(role, since);
+        }
         let Some(earlier) = self.earlier_starts(job) else { return };
         add_restart_arguments(role, earlier.first);
         if self.may_start_over(job) {

@@ -14,7 +14,8 @@ use crate::lighthouse::{LighthouseSettings, LighthouseSpec};
 use crate::metadata::ObjectMeta;
 use crate::origin::JobOrigin;
 use crate::restart::{RestartArguments, UnfinishedQuote};
-use crate::time::Millis;
+use crate::run_summary::{CONTINUED_SINCE, SHARES, SUBFOLDER};
+use crate::time::{Millis, Timestamp};
 
 /// The options of a pod.
 ///
@@ -162,10 +163,27 @@ impl<'a> PodOptions<'a> {
 
     /// The directory of which the job's folder is a copy. The agent sets it.
     pub fn original_folder(self) -> Option<&'a str> {
-        self.folder().and(self.text(keys::SUBMIT_DIR))
+        let submitted = self.folder().and(self.text(keys::SUBMIT_DIR))?;
+        let root = self.subfolder().and_then(|it| submitted.strip_suffix(it)?.strip_suffix('/'));
+        root.or(Some(submitted))
     }
 
-    /// Whether the job must not write to its [original folder](Self::original_folder).
+    /// Where the directory of the submission is in the job's folder, unless it is that folder.
+    pub fn subfolder(self) -> Option<&'a str> {
+        self.text(SUBFOLDER)
+    }
+
+    /// When the run began from whose files the job continues.
+    pub fn continued_since(self) -> Option<Timestamp> {
+        self.text(CONTINUED_SINCE)?.parse().ok().map(Timestamp)
+    }
+
+    /// The paths to which a repetition may write, besides its own.
+    pub fn shares(self) -> impl Iterator<Item = &'a str> {
+        self.text(SHARES).unwrap_or_default().lines()
+    }
+
+    /// Whether the job is a repetition, which must not write to the user's files.
     pub fn protects_original(self) -> bool {
         self.text(keys::PROTECT_ORIGINAL) == Some("true")
     }

@@ -334,7 +334,7 @@ keys! {
     WORKSPACE = "muster.dev/workspace" {
         scopes: SUBMITTED,
         value_type: ValueType::Choice(Workspace::NAMES),
-        default: "`shared` if all nodes see the directory, except under `muster search`",
+        default: "`private`; for a service, `shared` if all nodes see the directory",
         description: "`private`: the job, or each trial, runs in a copy of the manifest's \
             directory from the time of the submission. `shared`: it runs in the directory itself, \
             and nothing is sent.",
@@ -358,8 +358,8 @@ keys! {
         scopes: POD,
         value_type: ValueType::Flag,
         default: "`false`",
-        description: "Set by `muster run --from`: a private workspace cannot write to the \
-            directory that it is a copy of.",
+        description: "Set by `muster run --from`: the job can write only to its own folders, \
+            caches, devices, temporary files and the paths of `--share`.",
     }
     TMP_INPUTS = "muster.dev/tmp-inputs" {
         scopes: POD,
