@@ -193,9 +193,6 @@ pub struct HeldJobs {
     /// The first of them, as NAMESPACE/NAME.
     #[prost(string, repeated, tag = "2")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Otherwise the node has just returned.
-    #[prost(bool, tag = "3")]
-    pub is_node_unreachable: bool,
 }
 /// One copy of some data.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1615,6 +1612,9 @@ pub struct FindOutputsRequest {
     /// Short name such as worker-0, to find only its node. Empty: all nodes.
     #[prost(string, tag = "4")]
     pub replica: ::prost::alloc::string::String,
+    /// Whether to ask the job's nodes for `last_copies`.
+    #[prost(bool, tag = "5")]
+    pub checks_last_copies: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FindOutputsReply {
@@ -1635,6 +1635,8 @@ pub struct FindOutputsReply {
     /// The node that has run the requested replica, even if its files have moved. Empty if unknown.
     #[prost(string, tag = "6")]
     pub replica_node: ::prost::alloc::string::String,
+    #[prost(enumeration = "LastCopies", tag = "7")]
+    pub last_copies: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OutputsNode {
@@ -1878,6 +1880,36 @@ pub mod outputs_entry {
         /// False if the job itself may not list the directory.
         #[prost(bool, tag = "4")]
         Directory(bool),
+    }
+}
+/// Whether the deletion of a job would destroy the last copy of a file that it has written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LastCopies {
+    Unknown = 0,
+    Absent = 1,
+    Present = 2,
+}
+impl LastCopies {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "LAST_COPIES_UNKNOWN",
+            Self::Absent => "LAST_COPIES_ABSENT",
+            Self::Present => "LAST_COPIES_PRESENT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LAST_COPIES_UNKNOWN" => Some(Self::Unknown),
+            "LAST_COPIES_ABSENT" => Some(Self::Absent),
+            "LAST_COPIES_PRESENT" => Some(Self::Present),
+            _ => None,
+        }
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

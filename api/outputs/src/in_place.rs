@@ -378,13 +378,6 @@ impl Entry {
     }
 }
 
-/// Returns whether the deletion of a run would destroy the last copy of one of these files, or
-/// `None` if its node has not said.
-pub fn has_only_copy(entries: &[Entry]) -> Option<bool> {
-    let has = |custody| entries.iter().any(|entry| entry.custody == custody);
-    if has(Custody::OnlyCopy) { Some(true) } else { (!has(Custody::Unknown)).then_some(false) }
-}
-
 /// Like [`summarize`], with the limit for each kind of custody.
 pub fn summarize_entries(entries: Vec<Entry>, limit: usize) -> Vec<Entry> {
     let mut groups: BTreeMap<Custody, Vec<Output>> = BTreeMap::new();

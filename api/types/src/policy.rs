@@ -94,6 +94,12 @@ pub struct RunPolicy {
     pub suspend: bool,
 }
 
+impl RunPolicy {
+    /// The time to live that `muster run --detach --rm` gives its job. A client that follows the
+    /// job can still read its last lines.
+    pub const SELF_DELETION_DELAY: Millis = Millis(10_000);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -27,9 +27,6 @@ pub struct Limits {
     pub(crate) grace_seconds: Option<u64>,
 }
 
-/// How long a self-deleting job is kept, so that a client that follows it can read its last lines.
-const SELF_DELETE_TTL_SECONDS: u64 = 10;
-
 impl Limits {
     pub(crate) fn read(flags: &Program, problems: &mut Vec<String>) -> Self {
         let seconds = flags.time.as_deref().and_then(|text| {
@@ -102,7 +99,8 @@ impl Limits {
 
     /// Makes the job delete itself when it ends, for `--detach --rm`.
     pub(crate) fn with_self_deletion(self, deletes: bool) -> Self {
-        Self { ttl_seconds: deletes.then_some(SELF_DELETE_TTL_SECONDS), ..self }
+        let seconds = muster_model::RunPolicy::SELF_DELETION_DELAY.0 / 1000;
+        Self { ttl_seconds: deletes.then_some(seconds), ..self }
     }
 }
 

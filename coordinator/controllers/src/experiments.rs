@@ -130,7 +130,7 @@ impl Experiment<'_> {
 
         let mut outcome = Outcome::default();
         let beaten = self.collect_results(&mut status, &tally)?;
-        outcome.step.delete = self.jobs_of_beaten(&beaten);
+        outcome.step.retire = self.jobs_of_beaten(&beaten);
         if status.first_failure.is_none() {
             status.first_failure = self.first_failure()?;
         }
@@ -140,7 +140,7 @@ impl Experiment<'_> {
 
         let was_completed = status.is_completed();
         if self.spec.terminate {
-            outcome.step.delete.extend(self.active_jobs());
+            self.stop_active_trials(&mut outcome.step);
             // A trial whose job has already ended may still be the best one.
             if !was_completed && tally.active() == 0 {
                 status.stop(now);
@@ -186,7 +186,7 @@ impl Experiment<'_> {
         if status.is_completed() {
             // Nothing would resume a suspended trial.
             if was_suspended || ExperimentOptions::of(self.object).stop_at_goal {
-                outcome.step.delete.extend(self.active_jobs());
+                self.stop_active_trials(&mut outcome.step);
             }
             return Ok(());
         }
@@ -354,7 +354,7 @@ impl Experiment<'_> {
                     status.count_started(started.trials.len());
                     status.save_settings(started.settings);
                     if !started.trials.is_empty() {
-                        outcome.step.delete.extend(self.jobs_of_ancestors(status)?);
+                        outcome.step.retire.extend(self.jobs_of_ancestors(status)?);
                     }
                     outcome.step.put = started.trials;
                     if is_exhausted {
@@ -441,14 +441,13 @@ impl Experiment<'_> {
         active.into_iter().rev().take(count).map(|(_, key)| Owned::Object(key.clone())).collect()
     }
 
-    /// Returns the jobs of the active trials, and the active trials that have no job yet. A job
-    /// that has ended is left out, because its trial has yet to read the result.
-    fn active_jobs(&self) -> Vec<Owned> {
-        let mut active: Vec<Owned> = self.unfinished_jobs().map(Owned::Job).collect();
+    /// Stops the jobs of the active trials, and deletes the trials that have no job yet. A job that
+    /// has ended is left alone, because its trial has yet to read the result.
+    fn stop_active_trials(&self, step: &mut Step) {
+        step.retire.extend(self.unfinished_jobs());
         for phase in [TrialPhase::New, TrialPhase::Refused] {
-            active.extend(self.trials_in(phase).cloned().map(Owned::Object));
+            step.delete.extend(self.trials_in(phase).cloned().map(Owned::Object));
         }
-        active
     }
 
     /// Returns the jobs of the running trials that have not ended and are not being deleted.

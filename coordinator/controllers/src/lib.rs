@@ -64,7 +64,7 @@ pub use profiles::{Profiles, team_gpus};
 pub use question::{Answer, Proposal, Question, Reply};
 pub use quotas::quota_of;
 pub use recurring::{Recurring, TeamRoles, departed_owner};
-pub use retention::{Expired, JobsWithCopies, ended_at, held_jobs};
+pub use retention::{Expired, ended_at, held_jobs};
 pub use runs::{EarlierAttempt, RunProgress, Runs, run_progress, run_spec};
 pub use services::{db_manager, served_algorithms, stopping_services, suggestion_services};
 pub use serving::{

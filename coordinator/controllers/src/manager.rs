@@ -77,7 +77,6 @@ pub struct Manager {
     is_retention_stale: bool,
     /// The earliest time of that concern's next pass.
     next_retention_pass: Timestamp,
-    jobs_with_copies: retention::JobsWithCopies,
 }
 
 /// Everything that the manager remembers about one object.
@@ -395,7 +394,6 @@ impl Manager {
 impl Manager {
     /// Returns the tasks that are due. `state` must be the last observed state.
     pub fn work(&mut self, state: &State, now: Timestamp) -> Vec<Task> {
-        self.jobs_with_copies.start(now);
         if std::mem::take(&mut self.is_retention_stale) && retention::may_have_work(state) {
             self.wakes.schedule(Concern::Retention, self.next_retention_pass);
         }
@@ -497,7 +495,7 @@ impl Manager {
     }
 
     fn apply_retention(&mut self, state: &State, now: Timestamp) -> Option<Body> {
-        let pass = retention::pass(state, &mut self.jobs_with_copies, now);
+        let pass = retention::pass(state, now);
         self.next_retention_pass = now.plus(retention::PASS_INTERVAL);
         if let Some(expiry) = pass.next_expiry {
             self.wakes.schedule(Concern::Retention, expiry.max(self.next_retention_pass));
@@ -528,6 +526,7 @@ fn has_effects(step: &Step) -> bool {
     !step.create.is_empty()
         || !step.update.is_empty()
         || !step.delete.is_empty()
+        || !step.retire.is_empty()
         || !step.events.is_empty()
         || step.routing.is_some()
         || step.release

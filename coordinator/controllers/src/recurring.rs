@@ -11,7 +11,7 @@ use muster_kinds::pipelines::{
     RECURRING, RUNS, RecurringSpec, RecurringStatus, RunSpec, RunState, VersionReference,
 };
 use muster_kinds::{rfc3339, timestamp};
-use muster_model::{ObjectKey, Timestamp, Uid, UnreadableManifest};
+use muster_model::{Timestamp, Uid, UnreadableManifest};
 use muster_pipelines::{Attempt, Macros, Pipeline, Problems, Schedule, StepId};
 use muster_state::{Object, Owned, PutObject, PutOwned, Step};
 use serde_json::json;
@@ -23,8 +23,6 @@ use crate::versions::pipeline_version;
 
 /// The upper bound of `maxConcurrency`.
 const MAX_CONCURRENCY: i64 = 10;
-/// The maximum number of runs that one command deletes.
-const MAX_DELETIONS_PER_COMMAND: usize = 100;
 
 /// The controller of recurring runs.
 #[derive(Debug, Clone, Default)]
@@ -73,9 +71,8 @@ impl Controller for Recurring {
             departure::record_member(&**roles, view, &mut status);
         }
 
-        let delete = spec.history_limit.map(|limit| excess_runs(view, limit)).unwrap_or_default();
         if spec.disabled {
-            let step = Step { delete, status: if_changed(&status), ..Step::default() };
+            let step = Step { status: if_changed(&status), ..Step::default() };
             return Ok(Outcome { step, ..Outcome::finished() });
         }
 
@@ -120,7 +117,7 @@ impl Controller for Recurring {
 
         let wake = next.filter(|at| *at > now).and_then(|at| u64::try_from(at).ok());
         Ok(Outcome {
-            step: Step { put, delete, status: if_changed(&status), ..Step::default() },
+            step: Step { put, status: if_changed(&status), ..Step::default() },
             wake: wake.map(|at| Timestamp(at * 1000)),
             ..Outcome::default()
         })
@@ -187,20 +184,6 @@ fn count_active_runs(view: &View<'_>) -> i64 {
         Owned::Job(_) => false,
     };
     owned.filter(is_active).count() as i64
-}
-
-/// Returns the oldest of the runs that have ended, beyond the newest `limit`.
-fn excess_runs(view: &View<'_>, limit: usize) -> Vec<Owned> {
-    let keys = view.owned.into_iter().flat_map(muster_state::OwnedIndex::objects);
-    let mut ended: Vec<(Timestamp, &ObjectKey)> = keys
-        .filter_map(|key| {
-            let run = view.state.tables().objects.get(key).filter(|run| run.deleting.is_none())?;
-            (key.resource == RUNS && has_ended(run)).then_some((run.created, key))
-        })
-        .collect();
-    ended.sort_unstable();
-    ended.truncate(ended.len().saturating_sub(limit).min(MAX_DELETIONS_PER_COMMAND));
-    ended.into_iter().map(|(_, key)| Owned::Object(key.clone())).collect()
 }
 
 /// Why a scheduled run cannot be created.

@@ -13,7 +13,7 @@ use muster_model::curves::JobCurves;
 use muster_model::{
     EnvSource, EnvVar, JobId, JobOrigin, JobPhase, MetaField, Millis, ObjectMeta, Uid,
 };
-use muster_state::{CreateJob, FailJob, Owned, Step};
+use muster_state::{CreateJob, FailJob, Owned, State, Step};
 
 use crate::admission::{AdmissionError, admit_job};
 use crate::controller::{Controller, Outcome, Reconciled, View};
@@ -77,15 +77,18 @@ impl Controller for Trials {
     }
 }
 
-/// Returns the trial's job, unless it is being deleted.
+/// Returns the trial's job, unless it has expired or is being deleted.
 fn job_of(view: &View<'_>) -> Option<JobId> {
     let mut owned = view.owned?.iter();
     owned.find_map(|dependent| match dependent {
-        Owned::Job(id) => {
-            Some(id).filter(|id| view.state.job(*id).is_some_and(|job| job.deleting.is_none()))
-        }
+        Owned::Job(id) => is_kept(view.state, id).then_some(id),
         Owned::Object(_) => None,
     })
+}
+
+/// Whether a job exists, has not expired, and is not being deleted.
+pub(crate) fn is_kept(state: &State, id: JobId) -> bool {
+    state.job(id).is_some_and(|job| job.deleting.is_none()) && state.expired_at(id).is_none()
 }
 
 /// Returns the step that creates the job, or that reports why it cannot be created.
@@ -182,7 +185,7 @@ fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId)
 
     let end = TrialPhase::named(&step.phase);
     if !keeps_job(view, spec, end.is_some_and(TrialPhase::has_failed)) {
-        return Some(Step { delete: vec![Owned::Job(job)], ..step });
+        return Some(Step { retire: vec![job], ..step });
     }
 
     // As in Katib, a retained job that has met a condition may run on.
@@ -202,7 +205,7 @@ fn needs_end(condition: &str) -> bool {
 }
 
 /// Returns whether a trial that ends keeps its job, and with it the log and the checkpoints. The
-/// experiment deletes the job of a trial with a result later.
+/// experiment retires the job of a trial with a result later.
 fn keeps_job(view: &View<'_>, spec: &TrialSpec, has_failed: bool) -> bool {
     // An unreadable experiment may have a folder.
     if spec.retain_run || !has_failed && folder::path(view) != Ok(None) {

@@ -16,8 +16,8 @@ pub fn of(state: &State, job: &Job) -> RunMark {
 pub fn caveat(state: &State, job: &Job) -> Option<&'static str> {
     if !state.owners_of(&Owned::Job(job.id)).is_empty() {
         Some("it is still deleted with its owner")
-    } else if job.gang.run_policy.ttl_after_finished.is_some() {
-        Some("its own time to live still deletes it")
+    } else if job.deletes_itself() {
+        Some("--rm still deletes it")
     } else if !state.can_keep_run(job) {
         Some("it is still deleted when another job replaces it")
     } else {

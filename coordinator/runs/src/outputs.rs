@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_model::observation::Output;
 use muster_model::{JobId, NodeId};
-use muster_outputs::in_place::{Custody, Entry, has_only_copy};
+use muster_outputs::in_place::{Custody, Entry};
 use muster_sessions::AgentCalls;
 use muster_state::{Job, NodePhase, State};
 
@@ -25,21 +25,13 @@ pub async fn current(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Vec
     }
     if has_list && let Some((job, id)) = reachable_node(state, job) {
         let nodes = agents.node_with_list(state, job, id);
-        if let Ok(Ok(entries)) = tokio::time::timeout(ANSWER_TIMEOUT, nodes.written()).await {
+        if let Ok(Ok(entries)) = tokio::time::timeout(ANSWER_TIMEOUT, nodes.written()).await
+            && !entries.is_empty()
+        {
             return entries;
         }
     }
     reported.into_iter().map(|it| Entry { custody: Custody::Unknown, ..it }).collect()
-}
-
-/// Returns whether a run's node has the only copy of a file that the run has written, or `None` if
-/// the node does not say.
-pub async fn has_only_copies(state: &State, agents: &Arc<AgentCalls>, job: JobId) -> Option<bool> {
-    // The copies on a removed node are lost already.
-    if state.job(job).and_then(|job| state.node(state.node_with_list(job)?)).is_none() {
-        return Some(false);
-    }
-    has_only_copy(&current(state, agents, job).await)
 }
 
 /// Returns the list of a run as it was at its end.

@@ -24,6 +24,7 @@ mod http;
 mod idle;
 mod idle_replicas;
 mod katib;
+mod last_copies;
 mod leader;
 mod lighthouses;
 mod metrics;

@@ -253,6 +253,8 @@ pub struct Step {
     pub put: Vec<PutOwned>,
     /// Jobs and objects to delete. Those that are gone or already being deleted are ignored.
     pub delete: Vec<Owned>,
+    /// Jobs that are no longer needed. They are stopped, and [expire](crate::State::expired_at).
+    pub retire: Vec<JobId>,
     /// Jobs to end as failed, which keeps their logs. Those that have ended or are gone are
     /// ignored.
     pub fail: Vec<FailJob>,

@@ -111,7 +111,11 @@ pub(crate) fn keep(draft: &mut Draft<'_>, id: JobId) -> Result<Accepted, Reason>
     release_name(draft, job);
 
     if draft.expect_status(id).phase == JobPhase::Suspended {
-        lifecycle::abandon(draft, id);
+        lifecycle::end_quietly(
+            draft,
+            id,
+            "The run was interrupted, and a later one has replaced it.",
+        );
     }
     Ok(Accepted::Done)
 }

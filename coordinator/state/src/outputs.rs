@@ -1,13 +1,14 @@
 //! Records which nodes may hold the outputs of a job. The listings and the files stay on the nodes.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use muster_model::{Generation, JobId, JobOrigin, NodeId, Rank, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use crate::data::{DataKey, DataPhase, Place};
 use crate::draft::Draft;
-use crate::record::{Job, Node};
+use crate::record::{Job, Node, NodePhase};
 use crate::state::State;
 
 /// A node on which a job has been placed.
@@ -104,6 +105,32 @@ impl State {
         job.expects_files_on_nodes()
             || !job.gang.is_service()
                 && self.copies_of(&DataKey::outputs(job, Place::Shared)).next().is_some()
+    }
+
+    /// Returns the nodes of the cluster on which a job may have left any file, or to which such a
+    /// file was moved. If its nodes are not recorded, these are all that it could have run on.
+    pub fn possible_holders(&self, job: &Job) -> BTreeSet<NodeId> {
+        let holders = self.holders_of_outputs(job.id).unwrap_or_default();
+        let mut nodes: BTreeSet<NodeId> = holders.nodes.iter().map(|holder| holder.node).collect();
+
+        let has_all_replicas = self.replicas_of(job.id).count() == job.gang.size() as usize;
+        let has_run_once = self.gang(job.id).is_some_and(|gang| gang.generation <= Generation(1));
+        if !(holders.is_complete || has_run_once && has_all_replicas) {
+            let ended = self.status(job.id).and_then(|status| status.completed);
+            for (id, node) in self.tables().nodes.iter() {
+                let was_lost_before =
+                    matches!(node.phase, NodePhase::Unreachable { since } if since < job.created);
+                if !was_lost_before && ended.is_none_or(|ended| node.created <= ended) {
+                    nodes.insert(*id);
+                }
+            }
+        }
+
+        // The copies of a run in place move with its logs.
+        let moved: Vec<NodeId> = nodes.iter().map(|id| self.node_with_logs(job, *id)).collect();
+        nodes.extend(moved.into_iter().chain(self.node_with_list(job)));
+        nodes.retain(|id| self.node(*id).is_some());
+        nodes
     }
 
     /// Returns the nodes that may hold the outputs of a job, after any move of its data.

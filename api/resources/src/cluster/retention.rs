@@ -31,12 +31,12 @@ static SPEC: Object = Object {
 pub struct Retention {
     /// Jobs without an owner, with their logs and events.
     pub jobs: Option<Millis>,
-    /// Those of the `jobs` whose nodes have the only copy of files that they wrote. They are kept
-    /// for the longer of the two periods.
+    /// Whatever has expired and holds the only copy of a file. It is kept for the longer of the two
+    /// periods.
     pub outputs: Option<Millis>,
     /// Experiments, with their trials.
     pub experiments: Option<Millis>,
-    /// Pipeline runs, with their steps and artifacts.
+    /// Pipeline runs, with their steps.
     pub runs: Option<Millis>,
     /// The entries of the cache of pipeline steps.
     pub cached_results: Option<Millis>,

@@ -27,14 +27,14 @@ pub(crate) struct Retention {
     /// The retention period for jobs, with their logs and events.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) jobs: Option<Period>,
-    /// The retention period for jobs whose nodes have the only copy of files that they wrote, such
-    /// as models and checkpoints. Without it, these jobs are kept.
+    /// The retention period for whatever has expired and holds the only copy of files, such as
+    /// models, checkpoints and artifacts. Without it, such jobs, experiments and runs are kept.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) outputs: Option<Period>,
     /// The retention period for experiments, with their trials.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) experiments: Option<Period>,
-    /// The retention period for pipeline runs, with their steps and artifacts.
+    /// The retention period for pipeline runs, with their steps.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) runs: Option<Period>,
     /// How long later runs may reuse the result of a step.
@@ -63,13 +63,9 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
     let outputs = args.outputs.as_ref().or(all.filter(|all| matches!(all, Period::Forever)));
     let settings = [
         setting("jobs", "jobs, with their logs", args.jobs.as_ref().or(all)),
-        setting("outputs", "jobs with files that only their nodes have", outputs),
+        setting("outputs", "work with the only copy of a file", outputs),
         setting("experiments", "experiments, with their trials", args.experiments.as_ref().or(all)),
-        setting(
-            "runs",
-            "pipeline runs, with their steps and artifacts",
-            args.runs.as_ref().or(all),
-        ),
+        setting("runs", "pipeline runs, with their steps", args.runs.as_ref().or(all)),
         setting("cachedResults", "cached results of steps", args.cached_results.as_ref().or(all)),
     ];
 
@@ -121,10 +117,10 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
             "nothing expires; `muster retention 30d` deletes what ended more than 30 days ago, and \
              --dry-run lists it",
         );
-    } else if !spec["jobs"].is_null() && spec["outputs"].is_null() {
+    } else if spec["outputs"].is_null() {
         print_message(
-            "a job is kept if its nodes have the only copy of a file that it wrote; --outputs sets \
-             a period for such jobs",
+            "work is kept if it has the only copy of a file that it wrote; --outputs sets a period \
+             for it",
         );
     }
 

@@ -51,10 +51,7 @@ impl Outputs {
         job: &api::Ref,
         replica: &str,
     ) -> Result<Self, ClientError> {
-        let api::Ref { kind, namespace, name, .. } = job.clone();
-        // `Job` alone would mean a job of any kind.
-        let kind = if kind == "Job" { "jobs.batch".into() } else { kind };
-        let job = api::FindOutputsRequest { kind, namespace, name, replica: replica.to_owned() };
+        let job = api::FindOutputsRequest { replica: replica.to_owned(), ..find_request(job) };
         let found = client.find_outputs(job.clone()).await?;
 
         let mut nodes = Vec::new();
@@ -93,6 +90,20 @@ impl Outputs {
         }
         None
     }
+}
+
+fn find_request(job: &api::Ref) -> api::FindOutputsRequest {
+    let api::Ref { kind, namespace, name, .. } = job.clone();
+    // `Job` alone would mean a job of any kind.
+    let kind = if kind == "Job" { "jobs.batch".into() } else { kind };
+    api::FindOutputsRequest { kind, namespace, name, ..Default::default() }
+}
+
+/// Asks whether the deletion of a job would destroy the last copy of a file. That is unknown to a
+/// caller who may not read the job's files.
+pub(crate) async fn last_copies(client: &Client, job: &api::Ref) -> api::LastCopies {
+    let request = api::FindOutputsRequest { checks_last_copies: true, ..find_request(job) };
+    client.find_outputs(request).await.map_or(api::LastCopies::Unknown, |it| it.last_copies())
 }
 
 /// A node that is asked through the coordinator.

@@ -1,11 +1,13 @@
-//! Deletes the jobs that finished trials have kept, once they are of no more use.
+//! Finds the jobs that finished trials have kept, and that are of no more use.
 
 use muster_kinds::UnreadableStatus;
 use muster_kinds::experiments::{TrialPhase, trial_folder};
+use muster_model::JobId;
 use muster_state::Owned;
 use muster_tuning::Trial;
 
 use super::{Experiment, ExperimentStatus};
+use crate::trials::is_kept;
 
 impl Experiment<'_> {
     fn has_trial_folders(&self) -> bool {
@@ -13,7 +15,7 @@ impl Experiment<'_> {
     }
 
     /// Returns the jobs that trials have kept because they were, or might have been, the best.
-    pub(super) fn jobs_of_beaten(&self, trials: &[String]) -> Vec<Owned> {
+    pub(super) fn jobs_of_beaten(&self, trials: &[String]) -> Vec<JobId> {
         if self.has_trial_folders() {
             return Vec::new();
         }
@@ -24,7 +26,7 @@ impl Experiment<'_> {
     pub(super) fn jobs_of_ancestors(
         &self,
         status: &ExperimentStatus,
-    ) -> Result<Vec<Owned>, UnreadableStatus> {
+    ) -> Result<Vec<JobId>, UnreadableStatus> {
         let Some(Ok(search)) = self.has_trial_folders().then(|| self.search()) else {
             return Ok(Vec::new());
         };
@@ -37,7 +39,7 @@ impl Experiment<'_> {
     }
 
     /// Returns the job of a trial with a result, unless the experiment retains all jobs.
-    fn unretained_job(&self, trial: &str) -> Option<Owned> {
+    fn unretained_job(&self, trial: &str) -> Option<JobId> {
         let state = self.view.state;
         let trial = state.tables().objects.get(&self.trial_key(trial))?;
         let has_result = matches!(
@@ -45,7 +47,6 @@ impl Experiment<'_> {
             Some(TrialPhase::Succeeded | TrialPhase::EarlyStopped)
         );
         let Some(Owned::Job(job)) = state.owned(&trial.uid).next() else { return None };
-        let exists = state.job(job)?.deleting.is_none();
-        (exists && has_result && !self.spec.trial_template.retain).then_some(Owned::Job(job))
+        (is_kept(state, job) && has_result && !self.spec.trial_template.retain).then_some(job)
     }
 }

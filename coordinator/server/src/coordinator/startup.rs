@@ -396,11 +396,10 @@ impl Coordinator {
         let data = self.data_context(member, calls);
         tasks.spawn(DATA_TASK, run_with_driver(keep_records(data.clone())));
         tasks.spawn(DATA_TASK, run_with_driver(run_moves(data.clone())));
-        let cleanup = folders::cleanup::run(shared.evictor.clone(), data);
+        let cleanup = folders::cleanup::run(shared.evictor.clone(), data.clone());
         tasks.spawn(FOLDERS_TASK, run_with_driver(cleanup));
 
-        let expire = retention::expire_jobs_without_outputs(driver.clone(), Arc::clone(calls));
-        tasks.spawn(RETENTION_TASK, run_with_driver(expire));
+        tasks.spawn(RETENTION_TASK, run_with_driver(retention::delete_expired(data)));
         let stop_idle = crate::idle_replicas::run(driver.clone(), Arc::clone(calls));
         tasks.spawn(IDLE_REPLICAS_TASK, run_with_driver(stop_idle));
 

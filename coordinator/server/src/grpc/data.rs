@@ -93,7 +93,7 @@ impl Listing {
         let mut nodes = Vec::new();
         for (id, node) in state.tables().nodes.iter() {
             let name = node.name.as_str();
-            let held_jobs = held.as_ref().map(|held| self.held(state, node, held.get(id)));
+            let held_jobs = held.as_ref().map(|held| self.held(state, held.get(id)));
             let holds_jobs = held_jobs.as_ref().is_some_and(|held| held.count > 0);
             if has_node(name) && (sees_nodes || holds_jobs || with_items.contains(name)) {
                 nodes.push(wire::NodeDisk { held_jobs, ..self.disk(*id, node, sees_nodes) });
@@ -128,14 +128,13 @@ impl Listing {
     }
 
     /// Describes those of the jobs that wait for a node which the caller may see.
-    fn held(&self, state: &State, node: &Node, jobs: Option<&Vec<JobId>>) -> wire::HeldJobs {
+    fn held(&self, state: &State, jobs: Option<&Vec<JobId>>) -> wire::HeldJobs {
         let keys = jobs.into_iter().flatten().filter_map(|id| state.job_key(*id));
         let keys = Vec::from_iter(keys.filter(|key| self.shows(key.namespace.as_str())));
         let first = keys.iter().take(MAX_HELD_NAMES);
         wire::HeldJobs {
             count: keys.len() as u64,
             names: first.map(|key| format!("{}/{}", key.namespace, key.name)).collect(),
-            is_node_unreachable: !node.phase.is_ready(),
         }
     }
 

@@ -7,12 +7,13 @@ use muster_model::observation::OtherRuns;
 use muster_model::{AccessRole, ErrorCode, GangPhase, Namespace, Rank, ReplicaId, SourceKind, Uid};
 use muster_proto::v1 as wire;
 use muster_proto::v1::outputs_question::Operation;
-use muster_state::State;
+use muster_state::{Owned, State};
 use tonic::{Code, Request, Status};
 
 use super::api::ApiContext;
 use super::apply::namespace;
 use super::files::Chunks;
+use crate::last_copies;
 
 /// The nodes of a job that the caller may read.
 struct Found {
@@ -37,9 +38,20 @@ pub(super) async fn find(
     request: Request<wire::FindOutputsRequest>,
 ) -> Result<wire::FindOutputsReply, Status> {
     let caller = caller(&request)?;
+    let request = request.into_inner();
+    let checks_last_copies = request.checks_last_copies;
     let Found { uid, has_outputs, nodes, replica_node, .. } =
-        look_up(context, caller, request.into_inner()).await?;
+        look_up(context, caller, request).await?;
+
+    let state = context.driver.applied();
+    let last_copies = match state.job_by_uid(&uid) {
+        Some(job) if checks_last_copies => {
+            last_copies::of(&context.data, &state, &Owned::Job(job)).await
+        }
+        _ => wire::LastCopies::Unknown,
+    };
     Ok(wire::FindOutputsReply {
+        last_copies: last_copies.into(),
         uid: uid.0,
         has_outputs,
         has_copies: nodes.has_copies,
@@ -103,7 +115,7 @@ async fn look_up(
     caller: Caller,
     request: wire::FindOutputsRequest,
 ) -> Result<Found, Status> {
-    let wire::FindOutputsRequest { kind, namespace: job_namespace, name, replica } = request;
+    let wire::FindOutputsRequest { kind, namespace: job_namespace, name, replica, .. } = request;
     let scope = namespace(&job_namespace)?;
     if kind == SourceKind::PersistentVolumeClaim.resource() {
         return look_up_claim(context, &caller, scope, name).await;

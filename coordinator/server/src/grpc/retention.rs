@@ -24,7 +24,7 @@ pub(super) async fn preview(context: &ApiContext, spec: &str) -> Result<Replies,
     let find = move |state: &State| (state.clone(), Expired::find(state, policy, Clock.now()));
     let (state, expired) = context.render(find).await?;
 
-    let targets = crate::retention::preview(&state, &context.calls, expired).await;
+    let targets = crate::retention::preview(&context.data, &state, expired).await;
     let replies = targets.chunks(CHUNK_LENGTH).map(|chunk| {
         let expired = chunk.iter().filter_map(|target| reference(&state, target)).collect();
         Ok(wire::PreviewRetentionReply { expired })

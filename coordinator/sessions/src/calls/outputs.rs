@@ -67,17 +67,12 @@ impl AgentCalls {
         self.job_nodes(state, job, vec![OutputHolder::unknown(node)], false, OtherRuns::Refused)
     }
 
-    /// Returns all nodes of the cluster, for a job that may have left files on any of them. Their
-    /// listing has a gap for each that does not answer. Returns `None` if the job does not exist.
-    pub fn all_nodes_for_outputs(self: &Arc<Self>, state: &State, id: JobId) -> Option<JobNodes> {
-        let job = state.job(id)?;
-        let known = state.holders_of_outputs(id)?.nodes;
-        let holders = state.tables().nodes.iter().map(|(node, _)| {
-            let holder = known.iter().copied().find(|holder| holder.node == *node);
-            let holder = holder.unwrap_or(OutputHolder::unknown(*node));
-            OutputHolder { generation: holder.generation.max(Generation(1)), ..holder }
-        });
-        Some(self.job_nodes(state, job, holders.collect(), false, OtherRuns::Refused))
+    /// Returns every node on which a job that has ended may have left files. Their listing has a
+    /// gap for each that does not answer.
+    pub fn all_nodes_for_outputs(self: &Arc<Self>, state: &State, job: &Job) -> JobNodes {
+        let holder = |node| OutputHolder { node, rank: Rank(0), generation: Generation(1) };
+        let holders = state.possible_holders(job).into_iter().map(holder).collect();
+        self.job_nodes(state, job, holders, false, OtherRuns::Refused)
     }
 
     fn job_nodes(

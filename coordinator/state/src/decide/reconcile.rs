@@ -24,6 +24,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
         update,
         put,
         delete,
+        retire,
         fail,
         status,
         phase,
@@ -46,6 +47,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     }
     for target in delete {
         start_deletion(draft, target);
+    }
+    for job in retire {
+        lifecycle::retire(draft, *job);
     }
     if let Some(routing) = routing {
         routes::publish(draft, key, routing);

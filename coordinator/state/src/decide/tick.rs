@@ -36,7 +36,7 @@ fn fire(draft: &mut Draft<'_>, key: TimerKey) {
     match key.kind {
         TimerKind::Deadline => lifecycle::run_time::timer_fired(draft, key.job),
         TimerKind::Array => lifecycle::array::timer_fired(draft, key.job),
-        TimerKind::TimeToLive => lifecycle::delete(draft, key.job, None),
+        TimerKind::TimeToLive => lifecycle::expire(draft, key.job),
         TimerKind::Backoff if matches!(phase, GangPhase::Backoff { .. }) => {
             lifecycle::restart_now(draft, key.job);
         }

@@ -63,8 +63,9 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             .ttl_after_finished
             .and_then(|span| status.completed.map(|end| end.plus(span)));
 
-        // An expired TTL timer has started the deletion and no longer exists.
-        if at(TimerKind::TimeToLive) != ttl && job.deleting.is_none() {
+        // A timer that has fired no longer exists.
+        let has_expired = state.expired_at(*id).is_some_and(|end| end <= state.meta().now);
+        if at(TimerKind::TimeToLive) != ttl && !has_expired && job.deleting.is_none() {
             return violated(NAME, format!("job {id}: ttl timer {:?}", at(TimerKind::TimeToLive)));
         }
     }

@@ -127,11 +127,10 @@ pub(super) fn mark_failed(draft: &mut Draft<'_>, job: JobId, message: String, ov
     stop(draft, job, AfterStop::Release);
 }
 
-/// Ends a suspended job that will never be resumed. Nobody is notified, because nothing went wrong.
-pub(crate) fn abandon(draft: &mut Draft<'_>, job: JobId) {
+/// Marks a job as failed that is no longer wanted. Nobody is notified, because nothing went wrong.
+pub(crate) fn end_quietly(draft: &mut Draft<'_>, job: JobId, message: &str) {
     complete(draft, job, JobPhase::Failed);
-    let message = "The run was interrupted, and a later one has replaced it.".to_owned();
-    set_condition(draft, job, ConditionType::Failed, true, message);
+    set_condition(draft, job, ConditionType::Failed, true, message.to_owned());
 }
 
 fn complete(draft: &mut Draft<'_>, job: JobId, phase: JobPhase) {
@@ -188,6 +187,11 @@ pub(super) fn release(draft: &mut Draft<'_>, job: JobId) {
     if purge_if_released(draft, job) {
         return;
     }
+    clean_up_replicas(draft, job);
+    super::expiry::free_name_if_expired(draft, job);
+}
+
+fn clean_up_replicas(draft: &mut Draft<'_>, job: JobId) {
     let policy = draft.expect_job(job).gang.run_policy.clean_pod_policy;
     match (draft.expect_status(job).phase, policy) {
         (JobPhase::Succeeded | JobPhase::Failed, CleanPodPolicy::None) => {}

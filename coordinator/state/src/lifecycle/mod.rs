@@ -3,6 +3,7 @@
 
 pub(crate) mod array;
 mod evict;
+mod expiry;
 mod failures;
 pub(crate) mod faults;
 mod finish;
@@ -28,8 +29,9 @@ mod timers;
 pub(crate) use evict::{
     due as eviction_due, evict, evict_from_tainted, evict_unstarted, update_eviction_timers,
 };
+pub(crate) use expiry::{expire, retire};
 pub(crate) use finish::{
-    StopCause, abandon, delete, fail, name_stopped_replicas, purge_if_released, succeed,
+    StopCause, delete, end_quietly, fail, name_stopped_replicas, purge_if_released, succeed,
 };
 pub(crate) use generation::{next_contents, prepare_generation, restart_now, restart_on};
 pub(crate) use placement::{next_attempt, stays_succeeded};

@@ -5,7 +5,7 @@ use muster_model::{EarlySignal, JobId, Timestamp};
 use crate::draft::Draft;
 use crate::record::{TimerKey, TimerKind};
 
-/// Sets the timer that deletes a finished job, or cancels it.
+/// Sets the timer that lets a finished job expire, or cancels it.
 pub(crate) fn set_time_to_live(draft: &mut Draft<'_>, job: JobId) {
     let completed = draft.expect_status(job).completed;
     match (completed, draft.expect_job(job).gang.run_policy.ttl_after_finished) {

@@ -57,6 +57,12 @@ fn answer(
     };
     let query = logs::query(call.job_uid.clone(), &call.replica, call.generation);
 
+    // A node that was away stops its replicas when it returns, and only then keeps their files.
+    let has_job_ended = call.stopped_ms.is_some_and(|time| time > 0);
+    if has_job_ended && path.is_none() && runtime.has_live_replicas(&query.job) {
+        return Err(io::Error::other("the node is still stopping the job's replicas; try again"));
+    }
+
     let mut other = None;
     if !is_listed_in_tmp(&call, &wanted, &query, path.as_deref(), runtime) {
         other = other_folder(&call, &wanted, &query, &mut path, runtime, steps)?;

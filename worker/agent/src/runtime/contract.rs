@@ -177,6 +177,11 @@ pub trait Runtime: Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Whether any replica of a job is on this node, and has not ended.
+    fn has_live_replicas(&self, _job: &Uid) -> bool {
+        false
+    }
+
     /// Whether a replica is on this node, and has not ended.
     fn is_running(&self, _query: &LogQuery) -> bool {
         false

@@ -224,6 +224,12 @@ impl Runtime for ProcessRuntime {
         self.shared.files.outputs_of_run(run)
     }
 
+    fn has_live_replicas(&self, job: &Uid) -> bool {
+        let logs = self.shared.data.logs_of(job);
+        let replicas = self.shared.replicas();
+        replicas.values().any(|handle| handle.log.starts_with(&logs) && !*handle.ended.borrow())
+    }
+
     fn is_running(&self, query: &LogQuery) -> bool {
         let log = query
             .generation

@@ -109,7 +109,10 @@ fn find_path(
 /// See [`crate::Files::outputs_of_run`].
 pub(crate) fn list_outputs(shared: &Shared, run: &StoppedRun<'_>) -> io::Result<Vec<Entry>> {
     let is_copying = shared.observed_runs.copying.has_job(run.job);
-    let list = List::read(shared, run)?.ok_or_else(no_list)?;
+    let Some(list) = List::read(shared, run)? else {
+        let has_copies = shared.data.logs_of(run.job).join(super::copies::KEPT_DIR).try_exists()?;
+        return if has_copies || is_copying { Err(no_list()) } else { Ok(Vec::new()) };
+    };
     let entries = access_files(run.folder.rights.as_ref(), || list.entries(is_copying))?;
     Ok(summarize_entries(entries, MAX_LISTED))
 }

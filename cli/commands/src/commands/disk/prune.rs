@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use futures_util::{StreamExt as _, stream};
 use muster_client::{Client, api};
 use muster_model::{Millis, RunNumber};
-use muster_outputs::in_place::{Entry, has_only_copy};
+use muster_outputs::in_place::Entry;
 use serde::Serialize;
 use serde_json::json;
 
@@ -16,8 +16,7 @@ use crate::cluster::deletion::Selected;
 use crate::cluster::objects::optional;
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::jobs::outputs::{self, Outputs};
-use crate::jobs::{training, written};
+use crate::jobs::{outputs, training, written};
 use crate::output::{Spinner, counted, line, print_message, print_value};
 use crate::runs;
 use crate::runs::history::RunHistory;
@@ -204,8 +203,12 @@ async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Pruned, 
     if args.outputs {
         outputs::warn_of_deleted_workspace(client, job).await;
         only_copies = warn_of_only_copies(client, job, args).await;
-    } else if let Some(outcome) = check_outputs(client, job).await {
-        return Ok(Pruned::kept(outcome));
+    } else {
+        match outputs::last_copies(client, job).await {
+            api::LastCopies::Absent => {}
+            api::LastCopies::Present => return Ok(Pruned::kept(Outcome::HasOutputs)),
+            api::LastCopies::Unknown => return Ok(Pruned::kept(Outcome::MayHaveOutputs)),
+        }
     }
     if args.dry_run {
         return Ok(Pruned { outcome: Outcome::WouldBeDeleted, only_copies });
@@ -215,21 +218,4 @@ async fn prune(client: &Client, args: &Prune, job: &api::Ref) -> Result<Pruned, 
     let request = api::DeleteRequest { kind, namespace, name, uid, ..Default::default() };
     optional(client.delete(request).await)?;
     Ok(Pruned { outcome: Outcome::Deleted, only_copies })
-}
-
-/// Returns `None` only if it is certain that the run's deletion destroys no file's only copy.
-async fn check_outputs(client: &Client, job: &api::Ref) -> Option<Outcome> {
-    match written::list(client, job).await.and_then(|entries| has_only_copy(&entries)) {
-        Some(true) => return Some(Outcome::HasOutputs),
-        Some(false) => {}
-        None => return Some(Outcome::MayHaveOutputs),
-    }
-    let Ok(outputs) = Outputs::find(client, job, "").await else {
-        return Some(Outcome::MayHaveOutputs);
-    };
-    let listing = outputs.list(job).await?;
-    if listing.files().next().is_some() {
-        return Some(Outcome::HasOutputs);
-    }
-    listing.require_complete().err().map(|_| Outcome::MayHaveOutputs)
 }

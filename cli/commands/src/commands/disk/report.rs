@@ -107,16 +107,9 @@ fn held_jobs(node: &api::NodeDisk) -> Option<String> {
     let held = node.held_jobs.as_ref()?;
     let first = held.names.first()?;
     let name = &node.name;
-    let remedy = if held.is_node_unreachable {
-        format!(
-            "is unreachable; bring it back, remove it with `muster nodes remove {name}`, or use \
-             `muster delete`"
-        )
-    } else {
-        "has just returned; this takes up to five minutes".to_owned()
-    };
     Some(format!(
-        "retention keeps {}, such as {first}, until it can ask node {name}, which {remedy}",
+        "retention keeps {}, such as {first}, until it can ask node {name}, which is unreachable; \
+         bring it back, remove it with `muster nodes remove {name}`, or use `muster delete`",
         counted(held.count as usize, "expired job")
     ))
 }
@@ -299,8 +292,7 @@ mod tests {
         }
 
         let names = vec!["vision/fit".into()];
-        listing.nodes[0].held_jobs =
-            Some(api::HeldJobs { count: 2, names, is_node_unreachable: true });
+        listing.nodes[0].held_jobs = Some(api::HeldJobs { count: 2, names });
         listing.items[0].replaced_bytes = Some(3_000);
         listing.coordinator = Some(api::CoordinatorDisk { database_bytes: 4_000, folder_bytes: 0 });
         let text = leftovers(&listing).join("\n") + &coordinator_sizes(&listing).unwrap();

@@ -9,7 +9,7 @@ use crate::args::Global;
 use crate::cluster::deletion;
 use crate::cluster::objects::optional;
 use crate::exit::Failure;
-use crate::jobs::outputs::has_private_workspace;
+use crate::jobs::outputs::{has_private_workspace, last_copies};
 use crate::jobs::training;
 use crate::output::print_message;
 use crate::target::{get_request, is_job};
@@ -118,10 +118,20 @@ pub(super) async fn announce_replacement(
     }
 }
 
-/// The job stays as an earlier run if the cluster can keep it, and is deleted otherwise.
+/// The job stays as an earlier run if the cluster can keep it. Otherwise it is deleted, unless that
+/// would lose a file.
 pub(super) async fn free_name(client: &Client, object: &api::Object) -> Result<(), Failure> {
     let Some(job) = &object.r#ref else { return Ok(()) };
     let keep_run = run_number(object).is_some();
+    if !keep_run && last_copies(client, job).await != api::LastCopies::Absent {
+        let message = format!(
+            "{0} has an owner or a finalizer, so it cannot stay as an earlier run, and its nodes \
+             may have the only copy of its files; choose another name, or save them with `muster \
+             cp job://{0} DIRECTORY` and run `muster delete {0}`",
+            job.name
+        );
+        return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
+    }
     let api::Ref { kind, namespace, name, uid } = job.clone();
     let request = api::DeleteRequest { kind, namespace, name, uid, keep_run, ..Default::default() };
     match client.delete(request).await {
