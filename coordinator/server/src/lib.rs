@@ -11,6 +11,7 @@ mod commits;
 mod config;
 mod controllers;
 mod coordinator;
+mod copies;
 mod data;
 mod data_sets;
 mod discovery;

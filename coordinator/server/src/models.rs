@@ -3,7 +3,6 @@
 mod copies;
 mod import;
 mod metrics;
-mod missing;
 mod modules;
 mod receive;
 mod weights;
@@ -15,7 +14,7 @@ use muster_controllers::model_versions::Model;
 use muster_kinds::models::MODELS;
 use muster_state::State;
 
-pub(crate) use self::copies::{keep_copies, keepers};
+pub(crate) use self::copies::ModelPolicy;
 pub(crate) use self::import::{ImportError, Imported, Importer};
 pub(crate) use self::writers::Writers;
 

@@ -422,10 +422,10 @@ impl Coordinator {
             arrivals.clone(),
         );
         tasks.spawn(FOLDERS_TASK, run_with_driver(take_back));
-        let copies = crate::models::keep_copies(driver.clone(), Arc::clone(calls), folders.clone());
-        tasks.spawn(FOLDERS_TASK, run_with_driver(copies));
-        let copies = crate::data_sets::keep_copies(driver.clone(), Arc::clone(calls));
-        tasks.spawn(FOLDERS_TASK, run_with_driver(copies));
+        let models = crate::models::ModelPolicy::new(Arc::clone(calls), folders.clone());
+        tasks.spawn(FOLDERS_TASK, run_with_driver(crate::copies::keep(driver.clone(), models)));
+        let sets = crate::data_sets::DataSetPolicy::new(Arc::clone(calls));
+        tasks.spawn(FOLDERS_TASK, run_with_driver(crate::copies::keep(driver.clone(), sets)));
 
         Ok(())
     }

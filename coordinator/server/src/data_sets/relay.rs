@@ -18,7 +18,8 @@ use muster_state::State;
 use prost::Message as _;
 use tonic::{Code, Status, Streaming};
 
-use super::{survey, takes_copies};
+use super::survey;
+use crate::copies::takes_copies;
 
 pub(crate) type Pieces = BoxStream<'static, Result<wire::DataSetPiece, Status>>;
 pub(crate) type Replies = BoxStream<'static, Result<wire::DataSetUploadReply, Status>>;

@@ -26,9 +26,10 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::apply::{namespace, request_id};
 use super::folders::eviction_status;
+use crate::copies::Policy as _;
 use crate::data_sets::relay;
 use crate::folders::Evictor;
-use crate::models::{ImportError, Imported, Importer, keepers};
+use crate::models::{ImportError, Imported, Importer, ModelPolicy};
 
 /// The limit for the models of a namespace, including those whose versions were all removed.
 const MAX_MODELS: usize = 1000;
@@ -209,7 +210,7 @@ impl Call<'_> {
         }
 
         let state = self.state().await?;
-        let expects_copy = !keepers(&state).is_empty();
+        let expects_copy = state.tables().nodes.iter().any(|(_, node)| ModelPolicy::can_hold(node));
         let mut reply = wire::ChangeModelReply { expects_copy, ..Default::default() };
         if let Some(number) = self.added_before(&state) {
             return Ok(wire::ChangeModelReply { numbers: vec![number], ..reply });
