@@ -3,14 +3,14 @@
 mod software;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use muster_model::annotations::{
     AFTER, INHERITS, INTERRUPTED, JobOptions, KEEP_SUSPENDED, METRICS_COLLECTOR, MOUNTS, PACKAGES,
     PROTECT_ORIGINAL, RESUME, SUBMIT_DIR,
 };
-use muster_model::run_record::{Code, RunRecord, SoftwareSource, THREADS_VARIABLE, is_own_secret};
-use muster_model::run_summary::REPEATS;
+use muster_model::run_record::{RunRecord, SoftwareSource, THREADS_VARIABLE, is_own_secret};
+use muster_model::run_summary::{CONTINUED_SINCE, CONTINUES, REPEATS, SHARES, SUBFOLDER};
 use muster_model::threads::CHOSEN_THREADS_VARIABLE;
 use muster_model::{AddressMount, MetaField, ObjectMeta};
 use serde_json::{Value, json};
@@ -23,11 +23,13 @@ use crate::error::Error;
 use crate::manifest::escape;
 use crate::options::Program;
 use crate::paths::make_relative;
+use crate::shell::shell_line;
 use crate::variables;
 
 /// The annotations that are about one job, and not about what it runs.
-const JOB_ANNOTATIONS: [&str; 5] = [
+const JOB_ANNOTATIONS: [&str; 6] = [
     AFTER,
+    CONTINUES,
     INTERRUPTED,
     RESUME,
     KEEP_SUSPENDED,
@@ -47,7 +49,7 @@ pub struct Repetition {
 }
 
 /// Builds the repetition. `has_own_environment` is whether the nodes see the run's
-/// [`own_environment`], and it is unchanged. Each pod gets the `annotations`. A run that has
+/// [`own_environment`], and it is unchanged. It may write to the `shares`. A run that has
 /// inherited the variables of a Slurm job's script gets those of `script` instead.
 ///
 /// # Errors
@@ -56,7 +58,7 @@ pub fn build(
     record: &RunRecord,
     flags: &Program,
     has_own_environment: bool,
-    annotations: &[(&str, String)],
+    shares: &[PathBuf],
     script: Option<BatchScript<'_>>,
 ) -> Result<Repetition, Error> {
     let mut problems = Vec::new();
@@ -76,8 +78,23 @@ pub fn build(
 
     let installation =
         Installation::choose(record, flags, has_own_environment, &mut unrecorded, &mut problems);
-    let mut changes =
-        Changes { record, variables, threads, installation, annotations, added, problems };
+    // Whoever gives a volume again means it.
+    let mounts = items(&added["spec"]["containers"][0]["volumeMounts"]);
+    let targets = mounts.filter_map(|mount| mount["mountPath"].as_str().map(Into::into));
+    let shares = Vec::from_iter(shares.iter().map(|path| path.to_string_lossy()).chain(targets));
+    let shares = shares.join("\n");
+    let arguments = flags.command.iter().map(|word| escape(word)).collect();
+    let mut changes = Changes {
+        record,
+        variables,
+        arguments,
+        has_added_arguments: false,
+        threads,
+        installation,
+        shares,
+        added,
+        problems,
+    };
     let mut manifest = without_history(&record.manifest);
     manifest.set_annotation(REPEATS, record.name.as_str());
     if templates(&manifest).iter().any(|template| template.annotation(INHERITS).is_some()) {
@@ -95,11 +112,18 @@ pub fn build(
         // A Pod is its own template.
         for_each_template(&mut manifest, &mut |template| changes.apply(template));
     }
+    if let Some(line) = manifest["spec"]["entrypoint"].as_str() {
+        let line = format!("{line} {}", shell_line(&flags.command));
+        manifest["spec"]["entrypoint"] = line.trim_end().into();
+    } else if !flags.command.is_empty() && !changes.has_added_arguments {
+        changes.problems.push(format!("{} has no command that takes arguments", record.name));
+    }
     if let Some(directory) = directory {
         relocate(&mut manifest["spec"], directory, false);
     }
     if let Some(root) = record.root()
         && starts_below_root(record)
+        && subfolder_of(&record.manifest).is_none()
     {
         manifest.set_annotation(SUBMIT_DIR, root.to_string_lossy());
         let directory = Path::new(&record.left_out.directory);
@@ -121,6 +145,11 @@ pub fn starts_below_root(record: &RunRecord) -> bool {
     !record.left_out.directory.is_empty()
         && record.manifest["kind"] != "TrainJob"
         && record.software.as_ref().is_some_and(|it| it.source != SoftwareSource::Image)
+}
+
+/// Returns where a private run has started in the snapshot of its repository.
+pub fn subfolder_of(manifest: &Value) -> Option<&str> {
+    templates(manifest).into_iter().find_map(|template| template.annotation(SUBFOLDER))
 }
 
 fn start_in(directory: &Path, template: &mut Value) {
@@ -225,9 +254,13 @@ fn mounts_of(template: &Value) -> Vec<AddressMount<'_>> {
 struct Changes<'r> {
     record: &'r RunRecord,
     variables: BTreeMap<String, String>,
+    /// What is added to the command.
+    arguments: Vec<String>,
+    has_added_arguments: bool,
     threads: Option<u32>,
     installation: Installation,
-    annotations: &'r [(&'r str, String)],
+    /// The value of [`SHARES`].
+    shares: String,
     /// A template with the volumes and secrets of the options.
     added: Value,
     problems: Vec<String>,
@@ -247,6 +280,7 @@ impl Changes<'_> {
 
         let container = &mut pod["containers"][main];
         self.set_variables(container);
+        self.add_arguments(container);
         edit_list(container, "envFrom", |sources| {
             // It belongs to the earlier job, and perhaps to another user.
             sources.retain(|it| !it["secretRef"]["name"].as_str().is_some_and(is_own_secret));
@@ -262,6 +296,10 @@ impl Changes<'_> {
         }
         if self.threads.is_some() || !self.variables.is_empty() {
             self.set_variables(&mut spec["trainer"]);
+        }
+
+        if let Some(trainer) = spec.get_mut("trainer") {
+            self.add_arguments(trainer);
         }
 
         let mut mounts = Vec::new();
@@ -291,12 +329,26 @@ impl Changes<'_> {
     }
 
     fn protect_original(&self, template: &mut Value) {
-        if matches!(self.record.code, Code::Stored(_)) {
-            template.set_annotation(PROTECT_ORIGINAL, "true");
+        template.set_annotation(PROTECT_ORIGINAL, "true");
+        remove(template, "/metadata/annotations", &[SHARES, CONTINUED_SINCE]);
+        if !self.shares.is_empty() {
+            template.set_annotation(SHARES, self.shares.as_str());
         }
-        for (key, value) in self.annotations {
-            template.set_annotation(key, value.as_str());
+    }
+
+    /// Leaves a container without a command as it is, and one whose shell would drop them.
+    fn add_arguments(&mut self, container: &mut Value) {
+        let words = || items(&container["command"]).chain(items(&container["args"]));
+        let words = Vec::from_iter(words().filter_map(Value::as_str));
+        let drops_them = matches!(words[..], [shell, option, line, ..]
+            if shell.ends_with("sh") && option.starts_with('-') && option.ends_with('c')
+                && !line.contains("$@"));
+        if words.is_empty() || drops_them {
+            return;
         }
+        self.has_added_arguments = true;
+        let field = if container.get("args").is_some() { "args" } else { "command" };
+        edit_list(container, field, |list| list.extend(self.arguments.iter().map(|it| json!(it))));
     }
 
     fn set_variables(&self, container: &mut Value) {

@@ -1,6 +1,6 @@
 //! Keeps what a program of `muster run` leaves in its private `/tmp`, or a manifest in its private
 //! `/var/tmp`, with the job's other files. The same goes for the [`named`] folders, and for what a
-//! repetition writes to the paths of its originals.
+//! repetition writes to the path of its original folder.
 //!
 //! The job's account controls the source, so it is read through descriptors and no link is
 //! followed. The agent creates every directory of the target itself, and adds files as hard links,
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use muster_disk::{descriptor_path, open_directory};
 use muster_model::JobOrigin;
-use muster_outputs::{Class, OUTSIDE_SUFFIX, TMP_FOLDER};
+use muster_outputs::{Class, TMP_FOLDER};
 use muster_shim::kernels::{INDUCTOR_PREFIX, is_link_name};
 use muster_shim::record::Launch;
 use rustix::fs::CWD;
@@ -126,14 +126,7 @@ fn keep_all(data: &DataDirectory, launch: &Launch) -> Vec<String> {
         let taken = take(muster_shim::own_project(), &folder);
         report(&format!("its own view of {original}"), Some(&folder), taken);
     }
-    let folder = outside_folder(name);
-    let taken = take(muster_shim::own_outside(), &folder);
-    report("the repeated run's folders outside the project", Some(&folder), taken);
     notices
-}
-
-fn outside_folder(replica: &str) -> String {
-    format!("{replica}{OUTSIDE_SUFFIX}")
 }
 
 fn project_folder(replica: &str) -> String {
@@ -201,8 +194,7 @@ impl Target {
         }
 
         // Empty files at the top are locks, or the mount points of the machine's files.
-        let is_placeholder = metadata.len() == 0 && inside == Path::new("")
-            || muster_shim::is_placeholder(&metadata);
+        let is_placeholder = metadata.len() == 0 && inside == Path::new("");
         if is_placeholder || !(metadata.is_file() || metadata.is_symlink()) {
             return Ok(());
         }

@@ -8,7 +8,6 @@ pub mod frame;
 pub mod gpus;
 pub mod installed;
 pub mod memory;
-pub mod originals;
 pub mod paths;
 pub mod processes;
 pub mod programs;

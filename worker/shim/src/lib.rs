@@ -64,10 +64,10 @@ pub mod watch;
 pub use curves::points::PointReader;
 pub use failure::{Failure, OrFailure};
 pub use mounts::{
-    can_get_files_back, gets_named_folders_back, has_own_tmp, is_placeholder, named_below,
-    named_entries, own_home, own_outside, own_project, own_tmp, own_var_tmp,
+    can_get_files_back, gets_named_folders_back, has_own_tmp, named_below, named_entries, own_home,
+    own_project, own_tmp, own_var_tmp,
 };
-pub use muster_host::{frame, installed, originals};
+pub use muster_host::{frame, installed};
 pub use network::{Network, NetworkError, PushedMetric};
 pub use probe::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT, last_line};
 pub use program::is_python;

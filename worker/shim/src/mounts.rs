@@ -14,11 +14,11 @@ mod claims;
 mod gang_memory;
 mod gpus;
 mod image;
-mod outside;
 mod point;
 mod private;
 mod project;
 mod projected;
+mod protection;
 mod relocation;
 mod scratch;
 mod source;
@@ -47,15 +47,14 @@ use crate::spawn::PidNamespace;
 use crate::{hosts, keeper};
 pub(super) use gpus::{gang_gpus, number_cards};
 pub(super) use image::overlay;
-pub(super) use outside::Outside;
-pub use outside::is_placeholder;
 pub(super) use project::{Project, View};
+pub(super) use protection::Protection;
 use relocation::Relocation;
 pub(super) use relocation::relocate;
 pub(super) use scratch::{Scratch, is_own_tmp, names_shared_memory};
 pub use scratch::{
     can_get_files_back, gets_named_folders_back, has_own_tmp, named_below, named_entries, own_home,
-    own_outside, own_project, own_tmp, own_var_tmp,
+    own_project, own_tmp, own_var_tmp,
 };
 use table::MountTable;
 use volumes::Volumes;
@@ -86,13 +85,15 @@ pub(super) struct Namespaces {
     /// The PID namespace of the containers that have an image as their root, if it is not the
     /// host's.
     pub(super) pid_namespace: Option<PidNamespace>,
+    /// The Landlock ruleset of a repetition that has no mount namespace.
+    pub(super) ruleset: Option<OwnedFd>,
 }
 
 /// The mounts that all containers get in addition to their volumes.
 #[derive(Debug, Default)]
 pub(super) struct CommonMounts {
     pub(super) scratch: Option<Scratch>,
-    pub(super) outside: Option<Outside>,
+    pub(super) protection: Option<Protection>,
     pub(super) project: Option<Project>,
     pub(super) hosts: Option<HostsFile>,
     pub(super) files: Option<Folders>,
@@ -104,9 +105,9 @@ impl CommonMounts {
     fn need(&self) -> Need {
         let scratch = self.scratch.as_ref().map_or(Need::None, |scratch| scratch.need);
         let hosts = self.hosts.as_ref().map_or(Need::None, |hosts| hosts.need);
-        let outside = if self.outside.is_some() { Need::Required } else { Need::None };
+        let protection = if self.protection.is_some() { Need::Required } else { Need::None };
         scratch
-            .max(outside)
+            .max(protection)
             .max(hosts)
             .max(self.files.as_ref().map_or(Need::None, |files| files.need))
     }
@@ -202,7 +203,7 @@ impl Namespaces {
         if launch.isolation.is_some() && !keeper::has_user_namespace(launch) {
             // The shim will not be able to enter another namespace, so it shares its own.
             enter_mount_namespace().map_err(creation_failure)?;
-            namespaces.mount_common(common, &directory.join(MOUNTS_DIR));
+            namespaces.mount_common(common, &directory.join(MOUNTS_DIR))?;
             let _ = rustix::process::chdir("/");
             namespaces.volumes = volumes;
             return Ok(namespaces);
@@ -244,13 +245,14 @@ impl Namespaces {
             Err(error) => {
                 // All replicas now have the machine's shared memory.
                 namespaces.notices.retain(|notice| Some(notice) != sharing_notice.as_ref());
+                let reason = format!("the agent may not create mount namespaces ({error})");
+                if let Some(protection) = &common.protection {
+                    namespaces.ruleset = Some(protection.ruleset(&reason)?);
+                    volumes.is_host_read_only = true;
+                }
                 namespaces.do_without(launch, &requests, &volumes, error)?;
                 let processes = (0..launch.containers.len()).filter(|index| is_mounted(*index));
                 namespaces.relocations.extend(processes.flat_map(|it| common.relocations(it)));
-                let reason = format!("the agent may not create mount namespaces ({error})");
-                namespaces
-                    .notices
-                    .extend(common.outside.iter().flat_map(|it| it.warnings(&reason)));
                 namespaces.hosts_error = common.hosts.as_ref().map(|_| reason.clone());
                 namespaces.files_error = common.files.as_ref().map(|_| reason);
             }
@@ -330,7 +332,7 @@ impl Namespaces {
             }
 
             volumes.mount_memory()?;
-            if self.mount_common(common, backing) {
+            if self.mount_common(common, backing)? {
                 let shared = open_mount_namespace()?;
                 for slot in &mut self.containers {
                     *slot = Some(shared.try_clone().map_err(open_failure)?);
@@ -360,7 +362,11 @@ impl Namespaces {
     }
 
     /// Returns whether anything was mounted.
-    fn mount_common(&mut self, common: &CommonMounts, backing: &Path) -> bool {
+    fn mount_common(&mut self, common: &CommonMounts, backing: &Path) -> Result<bool, Failure> {
+        if let Some(protection) = &common.protection {
+            protection.mount()?;
+        }
+
         let mut has_scratch = false;
         if let Some(scratch) = &common.scratch {
             match scratch.mount(&backing.join(scratch::SCRATCH_DIR)) {
@@ -370,10 +376,6 @@ impl Namespaces {
                     self.notices.push(format!("{text}: {}", failure.reason));
                 }
             }
-        }
-
-        if let Some(outside) = &common.outside {
-            self.notices.extend(outside.mount(&backing.join("outside")));
         }
 
         let mut has_project = false;
@@ -410,7 +412,8 @@ impl Namespaces {
             }
         }
 
-        has_scratch || common.outside.is_some() || has_project || self.has_hosts || self.has_files
+        let is_protected = common.protection.is_some();
+        Ok(has_scratch || is_protected || has_project || self.has_hosts || self.has_files)
     }
 
     /// Returns the mount namespace of a container, or `None` if it is the shim's.

@@ -12,6 +12,7 @@
         comments"
 )]
 
+pub(super) mod landlock;
 mod pid_namespace;
 
 use std::ffi::CString;
@@ -46,6 +47,8 @@ pub(super) struct SpawnOptions<'a> {
     pub(super) namespace: Option<BorrowedFd<'a>>,
     /// The PID namespace, if it is not the shim's.
     pub(super) pid_namespace: Option<&'a PidNamespace>,
+    /// The Landlock ruleset that restricts its writes.
+    pub(super) ruleset: Option<BorrowedFd<'a>>,
     /// The control groups.
     pub(super) join: &'a Join,
     /// Its standard input.
@@ -81,7 +84,7 @@ pub(super) enum SpawnStage {
     Fork,
     /// Joining the control groups.
     Join,
-    /// Entering the mount namespace.
+    /// Entering the mount namespace, or the Landlock ruleset that replaces it.
     Namespace,
     /// Entering the working directory.
     Directory,
@@ -145,6 +148,7 @@ pub(super) fn spawn(options: &SpawnOptions<'_>) -> Result<Started, SpawnError> {
         has_terminal: matches!(options.input, Input::Terminal(_)),
         join: files.iter().map(|file| file.as_raw_fd()).collect(),
         namespace: options.namespace.map(|fd| fd.as_raw_fd()),
+        ruleset: options.ruleset.map(|fd| fd.as_raw_fd()),
         user: options.user.cloned(),
         error_pipe: error_pipe_write.as_raw_fd(),
         program,
@@ -338,6 +342,7 @@ struct Child {
     has_terminal: bool,
     join: Vec<RawFd>,
     namespace: Option<RawFd>,
+    ruleset: Option<RawFd>,
     user: Option<User>,
     error_pipe: RawFd,
     program: Exec,
@@ -401,6 +406,8 @@ impl Child {
             let done = unsafe { libc::setns(namespace, libc::CLONE_NEWNS) };
             check(SpawnStage::Namespace, done == 0)?;
         }
+
+        check(SpawnStage::Namespace, self.ruleset.is_none_or(landlock::restrict_self))?;
 
         // SAFETY: the path is a NUL-terminated string that `self` owns.
         let done = unsafe { libc::chdir(self.program.directory.as_ptr()) };

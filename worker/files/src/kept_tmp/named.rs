@@ -14,7 +14,7 @@ use muster_shim::record::{EXIT_FILE, LAUNCH_FILE, Launch, MOUNTS_DIR};
 use muster_shim::{can_get_files_back, gets_named_folders_back, named_below, named_entries};
 
 use super::super::directory::{self, DataDirectory};
-use super::{outside_folder, project_folder, var_tmp_folder};
+use super::{project_folder, var_tmp_folder};
 
 /// Marks the directory of a replica that has started with the kept files.
 const RESTORED_FILE: &str = "restored";
@@ -39,7 +39,6 @@ fn resumed_paths(launch: &Launch) -> Vec<(PathBuf, PathBuf)> {
     }
     if can_get_files_back(launch) && launch.spec.role.pod.options().protects_original() {
         paths.push((muster_shim::own_project(), project_folder(name).into()));
-        paths.push((muster_shim::own_outside(), outside_folder(name).into()));
     }
     paths
 }

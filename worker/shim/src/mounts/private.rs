@@ -50,11 +50,15 @@ fn descriptor_path(fd: &OwnedFd) -> String {
 
 /// An overlay would hide what is mounted below its lower directory.
 pub(super) fn has_mounts_below(directory: &Path) -> io::Result<bool> {
+    Ok(mount_points()?.iter().any(|point| point != directory && point.starts_with(directory)))
+}
+
+/// Returns the mount points of this thread's namespace.
+pub(super) fn mount_points() -> io::Result<Vec<PathBuf>> {
     let table = fs::read("/proc/thread-self/mountinfo")?;
     let table = String::from_utf8_lossy(&table);
     let points = table.lines().filter_map(|line| line.split(' ').nth(4));
-    let mut points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
-    Ok(points.any(|point| point != directory && point.starts_with(directory)))
+    Ok(points.map(|point| point.replace("\\040", " ").replace("\\134", "\\").into()).collect())
 }
 
 /// Mounts an overlay of directories, the topmost first, below `scratch`. Returns its path.

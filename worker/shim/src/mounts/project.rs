@@ -137,18 +137,13 @@ impl Project {
 
     /// Warns a repetition that has not got its overlay.
     pub(crate) fn notice(&self, view: View) -> Option<String> {
-        let original = self.original.display();
-        match view {
-            View::Original if self.is_protected => Some(format!(
-                "nothing can be mounted on this node, so only imports are redirected to the \
-                 recorded code: a program that names {original} reads and overwrites today's files"
-            )),
-            View::ReadOnly => Some(format!(
-                "{original} is read-only for this job, because no overlay can be mounted on it; \
-                 write to relative paths, or use --share"
-            )),
-            View::Original | View::Overlay => None,
-        }
+        (view == View::ReadOnly).then(|| {
+            format!(
+                "{} is read-only for this job, because no overlay can be mounted on it; write to \
+                 relative paths, or use --share",
+                self.original.display()
+            )
+        })
     }
 }
 

@@ -26,9 +26,9 @@ use crate::installed::imported_folders;
 use crate::record::{Launch, MOUNTS_DIR, OVERLAYS_DIR};
 use crate::termination_log;
 
-const TMP_DIR: &str = "/tmp";
+pub(super) const TMP_DIR: &str = "/tmp";
 const VAR_TMP_DIR: &str = "/var/tmp";
-const SHARED_MEMORY: &str = "/dev/shm";
+pub(super) const SHARED_MEMORY: &str = "/dev/shm";
 /// The working directory of many images.
 const WORKSPACE_DIR: &str = "/workspace";
 /// The home and working directory of Kubeflow's MPI images, where its SDK writes a function.
@@ -43,13 +43,13 @@ const OWN_TMP_DIR: &str = "tmp";
 const OWN_VAR_TMP_DIR: &str = "var-tmp";
 
 /// Paths that programs use implicitly: CUDA's multi-process service and the X11 display.
-const ALWAYS_VISIBLE: [&str; 2] = ["/tmp/nvidia-mps", "/tmp/.X11-unix"];
+pub(super) const ALWAYS_VISIBLE: [&str; 2] = ["/tmp/nvidia-mps", "/tmp/.X11-unix"];
 
 /// The private directories to mount for a replica.
 #[derive(Debug)]
 pub(crate) struct Scratch {
     /// The entries of the machine's temporary directories that the replica mentions.
-    visible: BTreeSet<PathBuf>,
+    pub(super) visible: BTreeSet<PathBuf>,
     /// The entries of the machine's `/tmp` that only the project's files name.
     inputs: BTreeSet<PathBuf>,
     /// The machine's directories that are replaced.
@@ -279,12 +279,6 @@ pub fn own_var_tmp() -> PathBuf {
 /// Like [`own_var_tmp`], for what a repetition writes to the path of its original folder.
 pub fn own_project() -> PathBuf {
     [MOUNTS_DIR, SCRATCH_DIR, "project"].iter().collect()
-}
-
-/// Like [`own_var_tmp`], for what a repetition writes where its run has written outside the
-/// project, by absolute paths.
-pub fn own_outside() -> PathBuf {
-    [MOUNTS_DIR, SCRATCH_DIR, "outside"].iter().collect()
 }
 
 /// Like [`own_var_tmp`], for the copies of what a program has written to its home.

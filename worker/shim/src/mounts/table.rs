@@ -299,7 +299,7 @@ fn copy_entry(original: &OwnedFd, fresh: &OwnedFd, name: &OsStr, at: &Path) -> n
     bind_fd(&source, &at.join(name))
 }
 
-fn bind_fd(source: &OwnedFd, target: &Path) -> nix::Result<()> {
+pub(super) fn bind_fd(source: &OwnedFd, target: &Path) -> nix::Result<()> {
     let path = format!("/proc/self/fd/{}", source.as_raw_fd());
     let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
     mount(Some(path.as_str()), target, None::<&str>, flags, None::<&str>)

@@ -38,6 +38,8 @@ pub(crate) struct Volumes {
     private_views: AtomicUsize,
     /// The name of the memory volume that the gang shares on this node, and its directory.
     gang_memory: Option<(String, GangMemory)>,
+    /// Whether Landlock keeps the containers from writing to the read-only volumes.
+    pub(super) is_host_read_only: bool,
 }
 
 /// The location of a volume.
@@ -193,6 +195,7 @@ impl Volumes {
     /// Whether a mount must leave the files of the host unchanged.
     pub(super) fn protects_host(&self, mount: &VolumeMount) -> bool {
         !self.is_own(mount)
+            && !self.is_host_read_only
             && !self.write_protected.contains(&mount.volume)
             && (self.is_read_only(mount) || self.copy_on_write.contains_key(&mount.volume))
     }

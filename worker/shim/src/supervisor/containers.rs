@@ -310,6 +310,7 @@ impl Supervisor {
             user: None,
             namespace: None,
             pid_namespace: None,
+            ruleset: None,
             // The container's limits do not apply to its monitor.
             join: &Join::default(),
             input,

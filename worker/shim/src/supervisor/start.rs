@@ -1,6 +1,7 @@
 //! Prepares the replica and starts its processes.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::time::Instant;
 
 use muster_agent_core::launch;
@@ -22,7 +23,7 @@ use crate::log_error;
 use crate::log_line::Tags;
 use crate::machine::cgroup::InheritedKills;
 use crate::monitor::Bind;
-use crate::mounts::{self, CommonMounts, Namespaces, Project, Scratch};
+use crate::mounts::{self, CommonMounts, Namespaces, Project, Protection, Scratch};
 use crate::nccl_config;
 use crate::output::Readers;
 use crate::ports::FreePort;
@@ -150,15 +151,17 @@ impl Supervisor {
         tools.extend(self.prepare_endpoint()?);
         tools.extend(driver.iter().flat_map(Driver::binds));
 
-        let launch = &self.launch;
         let directory = self.directory.as_path();
+        let scratch = Scratch::of(&self.launch, directory);
+        let protection = Protection::of(&mut self.launch, directory, &scratch);
+        let launch = &self.launch;
         let files = files::prepare(launch, directory)?;
         let folders = files.iter().flat_map(|files| &files.mounts);
         let folders = folders.map(|(source, target)| Bind::read_only(source, target));
 
         let common = CommonMounts {
-            scratch: Some(Scratch::of(launch, directory)),
-            outside: mounts::Outside::of(launch, directory)?,
+            scratch: Some(scratch),
+            protection,
             project: Project::of(launch, directory),
             hosts: hosts::prepare(launch, directory, self.metrics_address)?,
             for_images: tools.into_iter().chain(folders).collect(),
@@ -189,6 +192,13 @@ impl Supervisor {
                 .chain(image::security_context_notice(launch)),
         );
 
+        if namespaces.ruleset.is_some()
+            && !common.protection.iter().all(Protection::allows_machine_tmp)
+        {
+            let own = directory.join("tmp");
+            std::fs::create_dir_all(&own).or_transient("cannot create a temporary directory")?;
+            self.launch.node.agent.push(("TMPDIR".into(), own.display().to_string()));
+        }
         mounts::relocate(&mut self.launch.spec.role.pod, &namespaces.relocations);
 
         if let Some(driver) = &driver {
@@ -529,6 +539,7 @@ impl Supervisor {
             user: program.user.as_ref(),
             namespace: self.namespaces.of(index),
             pid_namespace: self.namespaces.pid_namespace_of(self.container(index).plan),
+            ruleset: self.namespaces.ruleset.as_ref().map(AsFd::as_fd),
             join: &self.launch.groups.join(index),
             input,
         })

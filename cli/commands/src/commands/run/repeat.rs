@@ -3,7 +3,6 @@
 mod inputs;
 mod shares;
 mod source;
-mod written;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,7 +23,6 @@ use serde_json::Value;
 
 use self::shares::Shares;
 use self::source::Source;
-pub(super) use self::written::Written;
 use super::args::Run;
 use super::existing::{Existing, delete_ended, job_with_name, jobs_of};
 use super::{Origin, argument_order, attachments, rerun, submit_and_follow};
@@ -39,7 +37,7 @@ use crate::files::Manifest;
 use crate::json::decode;
 use crate::output::{print_message, print_value, printable};
 use crate::slurm::login::SlurmRun;
-use crate::target::{Target, get_request};
+use crate::target::Target;
 
 /// The options that apply to a repetition.
 const OPTIONS: &str = "from detach quiet verbose rm exit-code fetch output workspace share name \
@@ -67,12 +65,10 @@ pub(super) async fn run(
         None => Source::named(&client, global, run).await?,
     };
     let Target { kind, name } = source.job.clone();
-    let job = source.client.get(get_request(&kind, &global.namespace, &name));
     let run = api::RunName { kind, namespace: global.namespace.clone(), name };
     let reply = source.client.run_record(run).await?;
     let mut record: RunRecord = decode(&reply.json)?;
     check_record(&record)?;
-    let submitted_ms = job.await?.summary.map_or(0, |summary| summary.created_ms);
     Box::pin(source.send_code(&client, global, &record)).await?;
     let program = RunNumber::split(&record.name).0.trim_end_matches(NAME_SUFFIX).to_owned();
     if let Some(run) = in_slurm_job {
@@ -80,7 +76,11 @@ pub(super) async fn run(
         record.name = run.label();
     }
     let mut list = reply.list;
-    if repetition::starts_below_root(&record) {
+    if let Some(subfolder) = repetition::subfolder_of(&record.manifest) {
+        // A trial has no record of its directory, so its list is the whole one already.
+        record.left_out.directory = subfolder.to_owned();
+        list = if reply.root_list.is_empty() { list } else { reply.root_list };
+    } else if repetition::starts_below_root(&record) {
         list = reply.root_list;
     } else {
         narrow(&mut record.left_out);
@@ -90,19 +90,15 @@ pub(super) async fn run(
     nodes::of(&client).await?;
     let has_own_environment = has_own_environment(&client, global, &record).await?;
     let list = List::decode(&list).map_err(|error| folder::not_sent(&error))?;
-    let mut written = Written::of(&record, &list, submitted_ms)?;
     let share = &args.workspace.share;
-    let shares = Shares::resolve(&client, global, &record, &written.originals, share).await?;
-    written.originals.shared.extend(shares.targets);
-    let annotations = Vec::from_iter(written.annotation()?);
+    let Shares { links, targets } = Shares::resolve(&client, global, &record, share).await?;
     let script = global.slurm.as_ref().map(|session| session.script());
     let mut repetition =
-        repetition::build(&record, &args.program, has_own_environment, &annotations, script)?;
-    let code = Box::pin(workspace(&client, global, &record, &list, &written, shares.links)).await?;
+        repetition::build(&record, &args.program, has_own_environment, &targets, script)?;
+    let code = Box::pin(workspace(&client, global, &record, &list, links)).await?;
     annotate(&mut repetition.manifest, FOLDER, code);
     annotate(&mut repetition.manifest, WORKSPACE, Workspace::Private.to_string());
-    announce(&record, &repetition, share, &written.link_names());
-    announce_outside(&record, &written);
+    announce(&record, &repetition, share);
 
     let Repetition { mut manifest, attachments, .. } = repetition;
     let explicit_name = args.program.name.as_deref();
@@ -125,7 +121,7 @@ pub(super) async fn run(
         Recording::of_repetition(&global.namespace, &record).attach(&client, &jobs).await;
         Ok(jobs)
     };
-    let origin = Origin::Repeated(&written);
+    let origin = Origin::Repeated(&record);
     Box::pin(submit_and_follow(&reconnect, &client, args, origin, submit)).await
 }
 
@@ -228,7 +224,6 @@ async fn workspace(
     global: &Global,
     record: &RunRecord,
     list: &List,
-    written: &Written<'_>,
     mut links: Vec<(PathBuf, PathBuf)>,
 ) -> Result<String, Failure> {
     let directory =
@@ -239,7 +234,8 @@ async fn workspace(
     }
 
     // The coordinator has all files, so at most the list is sent.
-    let scan = written.code(list, links).and_then(|(list, links)| Scan::with_links(&list, &links));
+    let scan = shares::without_links_to_results(list, record);
+    let scan = scan.and_then(|list| Scan::with_links(&list, &links));
     let scan = Arc::new(scan.map_err(|error| folder::not_sent(&error))?);
     folder::send_record(client, &global.namespace, &scan, &directory).await
 }
@@ -267,9 +263,12 @@ fn check_initial_checkpoints(
     Ok(())
 }
 
-/// `linked` are the links that the run has written through.
-fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf], linked: &[PathBuf]) {
-    print_message(format!("repeating {} in a private workspace", record.name));
+fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf]) {
+    print_message(format!(
+        "repeating {} in a private workspace; it cannot write to other folders or to \
+         volumes, unless `--share PATH` names them",
+        record.name
+    ));
     print_message(printable(&format!("environment: {}", repetition.environment)));
     let mut inputs = repetition.unrecorded.clone();
     if record.code == Code::NotRecorded {
@@ -278,7 +277,7 @@ fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf], link
     let mut left_out = record.left_out.clone();
     let mounted = record.mounts.keys().filter_map(|target| target.split_once(RELATIVE_TARGET));
     let mounted: Vec<PathBuf> = mounted.map(|(_, path)| path.into()).collect();
-    let provided = [&mounted, share, linked].concat();
+    let provided = [&mounted, share].concat();
     left_out.paths.retain(|path| {
         let path = record.left_out.seen_from_directory(path.as_ref());
         !provided.iter().any(|provided| path.starts_with(provided))
@@ -286,24 +285,11 @@ fn announce(record: &RunRecord, repetition: &Repetition, share: &[PathBuf], link
     if let Some(paths) = left_out.describe(usize::MAX) {
         inputs.push(format!("{paths} (--share PATH adds one from this directory)"));
     }
-    for input in inputs {
-        print_message(printable(&format!("not recorded: {input}")));
-    }
-    for warning in self::inputs::warnings(record, &mounted, share, linked) {
+    for warning in self::inputs::warnings(record, &mounted, share) {
         print_message(printable(&format!("warning: {warning}")));
     }
-}
-
-/// Says what becomes of the files that the run has written outside its project.
-fn announce_outside(record: &RunRecord, written: &Written<'_>) {
-    let paths = Vec::from_iter(written.originals.protected().map(|it| it.display().to_string()));
-    if !paths.is_empty() {
-        print_message(printable(&format!(
-            "{} wrote {} outside its project; the repetition gets its own folders there, and \
-             overwrites yours only in volumes and with --share PATH",
-            record.name,
-            folder::first_names(&paths)
-        )));
+    for input in inputs {
+        print_message(printable(&format!("not recorded: {input}")));
     }
 }
 

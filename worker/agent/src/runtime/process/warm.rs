@@ -146,8 +146,9 @@ impl ForkServers {
     ) -> io::Result<()> {
         let Some(binary) = value_of(&launch.node.agent, BINARY_VARIABLE) else { return Ok(()) };
         let pod = &launch.spec.role.pod;
-        // A fork is no descendant of the shim, so its ports would be open.
-        if pod.has_private_ports() {
+        // A fork is no descendant of the shim, so its ports would be open, and Landlock would not
+        // restrict its writes.
+        if pod.has_private_ports() || pod.options().protects_original() {
             return Ok(());
         }
 

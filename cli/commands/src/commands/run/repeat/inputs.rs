@@ -9,12 +9,7 @@ use muster_model::observation::Input;
 use muster_model::run_record::RunRecord;
 
 /// Returns a warning for each such file. The lists have paths of the workspace.
-pub(super) fn warnings(
-    record: &RunRecord,
-    mounted: &[PathBuf],
-    shared: &[PathBuf],
-    linked: &[PathBuf],
-) -> Vec<String> {
+pub(super) fn warnings(record: &RunRecord, mounted: &[PathBuf], shared: &[PathBuf]) -> Vec<String> {
     let run = &record.name;
     let directory = JobOptions::of(&record.manifest).submit_dir.map_or(Path::new(""), Path::new);
     let mut lacking = Vec::new();
@@ -28,7 +23,7 @@ pub(super) fn warnings(
             continue;
         }
         let is_shared = is_below(shared);
-        if path.is_relative() && !is_shared && !is_below(linked) {
+        if path.is_relative() && !is_shared {
             lacking.push(name.as_str());
         }
         // `--share` takes its paths from the current directory.
