@@ -27,6 +27,7 @@ use crate::content::{Content, Part};
 use crate::digest_cache::DigestCache;
 use crate::error::Error;
 use crate::list::{Entry, EntryKind, List};
+use crate::outputs::START_LINK;
 use crate::parallel;
 use crate::parts::PartSender;
 
@@ -78,6 +79,25 @@ pub struct Additions {
     pub linked: BTreeSet<PathBuf>,
     /// Whether the nodes see this machine's files, so that links out of the folder work there.
     pub is_seen_by_nodes: bool,
+    /// The relative path of the directory in which the program starts, unless that is the folder.
+    pub start: Option<PathBuf>,
+}
+
+impl Additions {
+    /// Returns the files and links that a snapshot of `root` could have, also those that git
+    /// ignores, by their relative paths. It ends at a number that no snapshot can have.
+    pub fn all_files(&self, root: &Path) -> impl Iterator<Item = (PathBuf, Metadata)> + use<> {
+        const MAX_ENTRIES: usize = 200_000;
+
+        let mut builder = walker(root, self);
+        builder.git_ignore(false).git_global(false).git_exclude(false);
+        let root = root.to_owned();
+        // The scan reports what cannot be read.
+        builder.build().flatten().take(MAX_ENTRIES).filter_map(move |entry| {
+            let metadata = entry.metadata().ok().filter(|it| !it.is_dir())?;
+            Some((entry.path().strip_prefix(&root).ok()?.to_owned(), metadata))
+        })
+    }
 }
 
 /// The result of scanning a folder.
@@ -269,6 +289,8 @@ struct Walked {
     bytes: u64,
     left_out: Vec<String>,
     links_out: Vec<String>,
+    /// The paths that git tracks, in a walk for sources.
+    tracked: HashSet<PathBuf>,
 }
 
 impl Walked {
@@ -350,6 +372,11 @@ impl Walked {
         }
 
         walked.left_out = left_out(root, &walked);
+        if let Some(start) = &additions.start {
+            let kind = EntryKind::Link(start.into());
+            walked.entries.retain(|entry| entry.path != Path::new(START_LINK));
+            walked.entries.push(Entry { path: START_LINK.into(), kind });
+        }
         for (path, source) in &additions.files {
             walked.add_parents(path, &mut seen);
             let metadata = fs::metadata(source).map_err(Error::io(source))?;

@@ -1,4 +1,4 @@
-//! Selects the small source and configuration files of a project, to record a run in place.
+//! Selects the sources, settings and small tracked files of a project, to record a run in place.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, Metadata};
@@ -38,6 +38,8 @@ const GENERATED_FOLDERS: &str =
 
 const MAX_SOURCE_BYTES: u64 = 1_000_000;
 const MAX_TEXT_BYTES: u64 = 100_000;
+/// The limit for the other files that git tracks, such as the vocabulary of a tokenizer.
+const MAX_TRACKED_BYTES: u64 = 10_000_000;
 const MAX_TOTAL_BYTES: u64 = 50_000_000;
 const MAX_ENTRIES: usize = 20_000;
 /// A folder holds data if this many of its entries include no program and no settings.
@@ -71,9 +73,16 @@ impl Scan {
                 walked.files.push(file);
                 continue;
             }
-            let Ok(text) = fs::read_to_string(&file.source) else { continue };
+            let Ok(bytes) = fs::read(&file.source) else { continue };
+            let is_data = !is_source(&file.path, &file.metadata);
+            let Ok(text) = String::from_utf8(bytes) else {
+                walked.files.extend(is_data.then_some(file));
+                continue;
+            };
             match file_without_secrets(&file.path, &text, |_| REDACTED.to_owned()) {
                 Some(kept) if kept == text => walked.files.push(file),
+                // A program would silently train on the replacements.
+                Some(_) if is_data => {}
                 Some(kept) => {
                     let digest = Digest::of(kept.as_bytes());
                     // A source has one part, unless it has grown since the walk.
@@ -111,7 +120,10 @@ impl Scan {
     pub fn visit_sources(root: &Path, mut visit: impl FnMut(&Path, &str)) -> Result<(), Error> {
         for file in sources(root)?.files {
             let is_prose = has_extension(&file.path, &["txt", "md", "lock"]);
-            if !is_prose && let Ok(text) = fs::read_to_string(&file.source) {
+            if !is_prose
+                && is_source(&file.path, &file.metadata)
+                && let Ok(text) = fs::read_to_string(&file.source)
+            {
                 visit(&file.path, &text);
             }
         }
@@ -154,10 +166,20 @@ impl Scan {
 /// Finds the sources, and fails if they exceed the limits.
 pub(super) fn sources(root: &Path) -> Result<Walked, Error> {
     let mut walked = walk(root)?;
-    walked.files.retain(|file| is_source(&file.path, &file.metadata));
+    let mut data =
+        Vec::from_iter(walked.files.extract_if(.., |it| !is_source(&it.path, &it.metadata)));
     if walked.files.iter().map(|file| file.metadata.len()).sum::<u64>() > MAX_TOTAL_BYTES {
         return Err(too_large(root, &format!("{} MB of sources", MAX_TOTAL_BYTES / 1_000_000)));
     }
+
+    // They are chosen before the run, because native code reads such files unobserved.
+    data.retain(|it| walked.tracked.contains(&it.path) && it.metadata.len() <= MAX_SOURCE_BYTES);
+    data.sort_by_cached_key(|it| (it.metadata.len(), it.path.clone()));
+    let mut bytes = 0;
+    walked.files.extend(data.into_iter().take_while(|file| {
+        bytes += file.metadata.len();
+        bytes <= MAX_TRACKED_BYTES
+    }));
     Ok(walked)
 }
 
@@ -177,6 +199,8 @@ fn walk(root: &Path) -> Result<Walked, Error> {
     // As in a snapshot, `.gitignore` does not apply to tracked files.
     let seen: HashSet<PathBuf> = entries.iter().map(|entry| entry.path().to_owned()).collect();
     additions.tracked = tracked_files(root);
+    let mut walked =
+        Walked { tracked: additions.tracked.iter().cloned().collect(), ..Walked::default() };
     additions.tracked.retain(|path| !seen.contains(&root.join(path)));
     let tracked = walk_tracked_with(root, &additions, is_allowed(&additions)).flatten();
     let ignored = tracked.filter(|entry| is_inside(entry) && !seen.contains(entry.path()));
@@ -184,13 +208,13 @@ fn walk(root: &Path) -> Result<Walked, Error> {
     let is_wanted = |entry: &DirEntry| {
         entry.metadata().is_ok_and(|it| !it.is_file() || is_source(entry.path(), &it))
     };
-    entries.extend(ignored.filter(is_wanted).take(MAX_ENTRIES + 1));
+    let (wanted, data): (Vec<_>, Vec<_>) = ignored.partition(is_wanted);
+    entries.extend(wanted);
     if entries.len() > MAX_ENTRIES {
         return Err(too_large(root, &format!("{MAX_ENTRIES} files")));
     }
 
-    let mut walked = Walked::default();
-    for entry in entries {
+    for entry in entries.into_iter().chain(data).take(MAX_ENTRIES) {
         let Ok(path) = entry.path().strip_prefix(root).map(Path::to_owned) else { continue };
         let Ok(metadata) = entry.metadata() else { continue };
         if metadata.is_symlink() {
