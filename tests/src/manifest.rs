@@ -120,9 +120,16 @@ impl Job {
     }
 
     /// Writes the manifest into `data` and returns its path. Adds the marker variable that
-    /// identifies the test's processes.
+    /// identifies the test's processes. Unless the job names a workspace, it runs in `data` itself,
+    /// so that the test can exchange files with it.
     pub fn write(self, data: &Path) -> PathBuf {
-        let marked = self.env(MARKER_ENV_VAR, &data.to_string_lossy());
+        let mut marked = self.env(MARKER_ENV_VAR, &data.to_string_lossy());
+        let annotations = &marked.value["metadata"]["annotations"];
+        if annotations["muster.dev/workspace"].is_null()
+            && annotations["muster.dev/folder"].is_null()
+        {
+            marked = marked.with("/metadata/annotations/muster.dev~1workspace", json!("shared"));
+        }
         let name = marked.value["metadata"]["name"].as_str().unwrap_or("job").to_owned();
         let path = data.join(format!("{name}.json"));
         std::fs::write(&path, marked.value.to_string()).expect("the manifest can be written");

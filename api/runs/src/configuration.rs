@@ -128,6 +128,15 @@ impl Configuration {
         self.commands.iter().map(|words| without_secrets(words, asterisks))
     }
 
+    /// Returns the variables without their secrets, as `NAME=VALUE`.
+    pub fn variables(&self) -> Vec<String> {
+        let shown = |(name, value): &(String, String)| {
+            let is_secret = muster_model::may_be_secret(name, value);
+            format!("{name}={}", if is_secret { "***" } else { value })
+        };
+        self.variables.iter().filter(|(name, _)| !name.starts_with("MUSTER_")).map(shown).collect()
+    }
+
     /// Names the variables that differ, if any. Their values are left out, because they may be
     /// secret.
     pub fn differing_variables(&self, other: &Self) -> Option<String> {

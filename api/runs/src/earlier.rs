@@ -85,8 +85,18 @@ impl EarlierRun {
     }
 
     pub fn has_annotation(&self, key: &str) -> bool {
+        self.annotation(key).is_some()
+    }
+
+    /// Returns an annotation of the program's pods.
+    pub fn annotation(&self, key: &str) -> Option<&str> {
         let path = "/spec/pytorchReplicaSpecs/Worker/template/metadata/annotations";
-        self.manifest.pointer(path).is_some_and(|all| all[key].is_string())
+        self.manifest.pointer(path)?[key].as_str()
+    }
+
+    /// Whether a continuation with this configuration would replace the run's result or settings.
+    pub fn is_rewritten_by(&self, new: &Configuration) -> bool {
+        self.summary.phase() == Some(JobPhase::Succeeded) || self.configuration != *new
     }
 
     /// The working directory.
@@ -119,8 +129,7 @@ impl EarlierRun {
     /// Returns the checkpoint to pin before the run continues with a configuration. That is the
     /// result of another configuration or of a finished run, which `keep` would delete.
     pub fn checkpoint_to_pin(&self, new: &Configuration) -> Option<&Checkpoint> {
-        let has_succeeded = self.summary.phase() == Some(JobPhase::Succeeded);
-        if has_succeeded || self.configuration != *new { self.latest.as_ref() } else { None }
+        if self.is_rewritten_by(new) { self.latest.as_ref() } else { None }
     }
 }
 

@@ -2,4 +2,3 @@
 
 pub(crate) mod fetched;
 pub(crate) mod mentions;
-pub(crate) mod written;

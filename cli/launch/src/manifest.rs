@@ -6,6 +6,7 @@ use muster_model::annotations::{
     RESTART_ARGS, RUN, SIGNAL, SPREAD, SUBMIT_DIR, TMP_INPUTS, TORCHRUN_ENV, WARM, WORKSPACE,
     Workspace,
 };
+use muster_model::run_summary::{CONTINUED_SINCE, CONTINUES, SUBFOLDER};
 use muster_model::{JobOrigin, Metadata, ObjectMeta, show_gpu_millis};
 use serde_json::{Map, Value, json};
 
@@ -34,6 +35,12 @@ pub struct TrainingSpec {
     pub directory: String,
     /// The digest of the uploaded working directory, if the nodes do not share it.
     pub folder: Option<String>,
+    /// Where the working directory is in that folder, if the folder is its repository.
+    pub subfolder: Option<String>,
+    /// When the run began whose files this one continues from.
+    pub continued_since: Option<u64>,
+    /// The lines of [`CONTINUES`].
+    pub continues: Vec<String>,
     /// The user's choice, if any.
     pub workspace: Option<Workspace>,
     pub command: Vec<String>,
@@ -86,6 +93,9 @@ impl TrainingSpec {
         }
         if let Some(workspace) = self.workspace {
             metadata.set_annotation(WORKSPACE, workspace.to_string());
+        }
+        if !self.continues.is_empty() {
+            metadata.set_annotation(CONTINUES, self.continues.join("\n"));
         }
         self.scheduling.add_to_metadata(&mut metadata);
         match &self.scheduling.array {
@@ -245,6 +255,13 @@ impl TrainingSpec {
         }
 
         let mut template = json!({});
+        if let Some(subfolder) = &self.subfolder {
+            container["workingDir"] = subfolder.as_str().into();
+            template.set_annotation(SUBFOLDER, subfolder.as_str());
+        }
+        if let Some(since) = self.continued_since {
+            template.set_annotation(CONTINUED_SINCE, since.to_string());
+        }
         for (name, text) in &self.environment.annotations {
             template.set_annotation(name, text.as_str());
         }

@@ -202,7 +202,7 @@ pub const SEARCH_OPTIONS_HEADING: &str = "Options for a search";
 pub struct Search {
     /// Try values for an option: lr=1e-4..0.1:log, layers=2..8, dropout=0.0..0.5:0.1 or
     /// optimizer=sgd,adam. Each trial gets --NAME=VALUE, or the value in place of {NAME} in the
-    /// command or in --env. Prefer `muster search`, whose trials never share their files.
+    /// command or in --env. This is the same as `muster search`.
     #[arg(
         hide_short_help = true,
         long = "search",
@@ -248,7 +248,4 @@ pub struct Search {
     /// Stop trials that are worse than the median of the finished ones at the same step.
     #[arg(hide_short_help = true, long, requires = "parameters")]
     pub stop_early: bool,
-    /// Whether these are the arguments of `muster search`, whose trials all keep their jobs.
-    #[arg(skip)]
-    pub is_command: bool,
 }

@@ -34,25 +34,23 @@ impl SearchSpec {
             return Ok(None);
         }
 
-        let option = if flags.is_command { "" } else { "--search " };
         let mut parameters = Vec::<Parameter>::new();
         let mut problems = Vec::new();
         for text in &flags.parameters {
             match Parameter::parse(text) {
                 Ok(new) if parameters.iter().any(|other| other.name == new.name) => {
-                    problems.push(format!("{option}{text}: {} is searched twice", new.name));
+                    problems.push(format!("{text}: {} is searched twice", new.name));
                 }
                 Ok(new) => parameters.push(new),
-                Err(problem) => problems.push(format!("{option}{text}: {problem}")),
+                Err(problem) => problems.push(format!("{text}: {problem}")),
             }
         }
 
         let metrics: Vec<&String> = metric_names(flags).collect();
         if flags.minimize.is_empty() && flags.maximize.is_empty() {
-            let search = if flags.is_command { "the search" } else { "--search" };
-            problems.push(format!(
-                "{search} needs a goal, such as --minimize loss or --maximize accuracy"
-            ));
+            problems.push(
+                "the search needs a goal, such as --minimize loss or --maximize accuracy".into(),
+            );
         }
 
         for (index, name) in metrics.iter().enumerate() {
@@ -142,11 +140,9 @@ impl SearchSpec {
                     .map(|name| json!({"name": name, "reference": name}))
                     .collect::<Value>(),
                 "trialSpec": job,
+                "retain": true,
             },
         });
-        if self.flags.is_command {
-            spec["trialTemplate"]["retain"] = true.into();
-        }
         if let Some(seed) = self.flags.search_seed {
             spec["algorithm"]["algorithmSettings"] =
                 json!([{"name": "random_state", "value": seed.to_string()}]);

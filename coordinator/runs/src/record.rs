@@ -7,6 +7,7 @@ use muster_controllers::model_versions::Model;
 use muster_kinds::models::Catalog;
 use muster_model::annotations::RESUME;
 use muster_model::run_record::{Code, MountedVersion, RunRecord, SoftwareSource, is_own_secret};
+use muster_model::run_summary::CONTINUES;
 use muster_model::{
     ContainerSpec, EnvSource, ModelLocation, ModelSource, ObjectKey, ObjectMeta, PodSpec,
     Projection, RoleSpec, SourceKind, SourceRef, StorageUri, VolumeSource, without_query,
@@ -39,7 +40,7 @@ pub fn of_job(state: &State, job: &Job) -> serde_json::Result<RunRecord> {
             inputs.add_paths(container);
         }
     }
-    if manifest.annotation(RESUME).is_some() {
+    if manifest.annotation(RESUME).or(manifest.annotation(CONTINUES)).is_some() {
         inputs.unrecorded.insert("the checkpoint and the files with which it was resumed".into());
     }
     if code_of(state, job).is_some() && state.left_out(job.id).is_none() {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use muster_client::{Client, Error as ClientError, api};
-use muster_folders::{Additions, Digest, Error, Limits, Scan, tracked_files};
+use muster_folders::{Additions, Digest, Error, Limits, List, Scan, tracked_files};
 pub(crate) use muster_folders::{contains_home, is_withheld_home};
 use muster_model::ErrorCode;
 use tokio::sync::mpsc;
@@ -163,6 +163,19 @@ pub(crate) async fn send_files(
     let empty = tempfile::tempdir()?;
     let additions = Additions { files, ..Additions::default() };
     let scan = scan_and_send(client, global, empty.path(), origin, additions, &[]).await?;
+    Ok(scan.digest.to_string())
+}
+
+/// Returns the scan of a folder without files.
+pub(crate) fn empty() -> Result<Scan, Failure> {
+    let scan = List::new(Vec::new()).and_then(|list| Scan::with_links(&list, &[]));
+    scan.map_err(|error| not_sent(&error))
+}
+
+/// Uploads the [`empty`] folder, without a summary. Returns its digest.
+pub(crate) async fn send_empty(client: &Client, namespace: &str) -> Result<String, Failure> {
+    let scan = Arc::new(empty()?);
+    upload_missing(client, folder_name(&scan, namespace), &scan, Path::new("")).await?;
     Ok(scan.digest.to_string())
 }
 

@@ -62,6 +62,7 @@ impl Recording {
         let directory = training.directory.as_ref();
         let request = recording.add(&global.namespace, "", directory, training.folder.is_some());
         request.commit = git::commit_in(&training.env).unwrap_or_default();
+        request.directory = training.subfolder.clone().unwrap_or_default();
         let recording = recording.read(client, global, options).await;
 
         for project in recording.0.iter().filter(|project| !project.is_sent) {
@@ -100,9 +101,11 @@ impl Recording {
             let options = JobOptions::of(job);
             let directory = manifest.directory.join(options.submit_dir.unwrap_or_default());
             let directory: PathBuf = directory.components().collect();
-            let is_sent = manifest.folder.is_some() || options.sent_folder().is_some();
+            let sent = manifest.folder.as_deref().or(options.sent_folder());
+            let is_empty = folder::empty().is_ok_and(|it| sent == Some(&it.digest.to_string()));
+            let is_sent = sent.is_some();
             let is_job = job_kind(job).is_some();
-            if is_job && (is_sent || names_code_in(job, &directory)) {
+            if is_job && !is_empty && (is_sent || names_code_in(job, &directory)) {
                 let namespace = job.namespace().unwrap_or(&global.namespace);
                 self.add(namespace, job.name(), &directory, is_sent);
             }
@@ -213,7 +216,9 @@ impl Project {
 
     /// Reads the code below `root`, unless the job has its own copy of the directory.
     async fn read(&mut self, client: &Client, root: PathBuf) -> Result<(), Failure> {
-        let root = if self.is_sent { self.directory.clone() } else { root };
+        let depth = Path::new(&self.request.directory).iter().count();
+        let sent = self.directory.ancestors().nth(depth).unwrap_or(&self.directory);
+        let root = if self.is_sent { sent.to_owned() } else { root };
         let directory = self.directory.clone();
         let known = Some(self.request.commit.clone()).filter(|commit| !commit.is_empty());
         let commit = spawn_blocking(move || known.or_else(|| git::commit(&directory)));

@@ -1,6 +1,7 @@
 //! Decides which work runs in the user's folder, and which in a snapshot of it.
 
 pub(crate) mod manifests;
+pub(crate) mod results;
 pub(crate) mod secrets;
 
 use std::collections::BTreeMap;
@@ -10,8 +11,10 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use muster_client::Client;
 use muster_folders::Additions;
+use muster_host::paths::without_parent_steps;
 use muster_model::ErrorCode;
 use muster_model::annotations::Workspace;
+use muster_model::run_record::LeftOut;
 
 use super::folder;
 use crate::args::Global;
@@ -19,36 +22,26 @@ use crate::exit::Failure;
 use crate::output::print_message;
 use crate::project::fetched;
 
-/// The command that submits the work.
+/// What is submitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Submitter {
-    Run,
+    /// One program of `muster run`. Only that runs in the user's folder by default.
+    Program,
+    /// The trials of a program or of a manifest.
     Search,
+    /// The manifests of `muster run`.
+    Run,
+    /// The manifests of `muster run --resume`.
+    Resume,
     Apply,
-}
-
-/// Returns the workspace of a job, or of each trial. `is_shared` is whether all nodes see the
-/// user's folder.
-///
-/// Programs rely on writing to that folder under `run` and `apply`, so only `search` is private
-/// where it need not be.
-pub(crate) fn choose(
-    submitter: Submitter,
-    requested: Option<Workspace>,
-    is_shared: bool,
-) -> Workspace {
-    match (requested, submitter) {
-        (Some(workspace), _) => workspace,
-        (None, Submitter::Run | Submitter::Apply) if is_shared => Workspace::Shared,
-        (None, _) => Workspace::Private,
-    }
 }
 
 /// The options with which the user chooses a workspace.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WorkspaceOptions {
     /// private: run in a copy of the working directory as it is now. shared: run in the directory
-    /// itself. [default: shared if all nodes see the directory]
+    /// itself. [default: shared for one program if all nodes see the directory, otherwise
+    /// private]
     #[arg(
         long,
         value_name = "WHICH",
@@ -57,7 +50,7 @@ pub(crate) struct WorkspaceOptions {
             .try_map(|name| name.parse::<Workspace>()),
     )]
     pub(crate) workspace: Option<Workspace>,
-    /// Let a private workspace read and write this path of the working directory in place.
+    /// Let a private workspace read and write this path in place.
     #[arg(long, value_name = "PATH")]
     pub(crate) share: Vec<PathBuf>,
     /// Do not record the code of a job that runs in place, or keep copies of its outputs, as with
@@ -90,12 +83,10 @@ impl Request<'_> {
         Self { workspace: self.workspace.or(annotated), ..self }
     }
 
-    /// Returns the workspace that the work gets whatever the nodes see, if there is one. The job
-    /// records it, because nodes also give such a private job its own `/tmp`.
+    /// Returns the workspace that the user has asked for, or that of a search. The job records it,
+    /// because nodes also give such a private job its own `/tmp`.
     pub(crate) fn chosen(self) -> Option<Workspace> {
-        let on_shared_folder = choose(self.submitter, self.workspace, true);
-        (on_shared_folder == choose(self.submitter, self.workspace, false))
-            .then_some(on_shared_folder)
+        self.workspace.or((self.submitter == Submitter::Search).then_some(Workspace::Private))
     }
 }
 
@@ -104,6 +95,8 @@ impl Request<'_> {
 pub(crate) struct Placement<'a> {
     pub(crate) request: Request<'a>,
     pub(crate) directory: PathBuf,
+    /// The folder that a snapshot has: the directory, or its repository.
+    pub(crate) root: PathBuf,
     /// Whether all nodes see the directory.
     pub(crate) is_shared: bool,
     pub(crate) workspace: Workspace,
@@ -128,12 +121,14 @@ impl<'a> Placement<'a> {
             )));
         }
 
-        let workspace = choose(request.submitter, request.workspace, is_shared);
+        let is_in_place = is_shared && request.submitter == Submitter::Program;
+        let default = if is_in_place { Workspace::Shared } else { Workspace::Private };
         Ok(Self {
             request,
             directory: directory.to_owned(),
+            root: directory.to_owned(),
             is_shared,
-            workspace,
+            workspace: request.workspace.unwrap_or(default),
             outdated: Vec::new(),
         })
     }
@@ -143,9 +138,20 @@ impl<'a> Placement<'a> {
         self.is_shared || self.workspace == Workspace::Shared
     }
 
-    /// Whether the work runs in the directory itself, although the user has not asked for that.
-    pub(crate) fn is_in_place_by_default(&self) -> bool {
-        self.workspace == Workspace::Shared && self.request.workspace.is_none()
+    /// Makes the snapshot one of `root`, which contains the directory.
+    pub(crate) fn with_root(self, root: PathBuf) -> Self {
+        Self { root, ..self }
+    }
+
+    /// Returns where the directory is in the snapshot, unless it is its root.
+    pub(crate) fn subfolder(&self) -> Option<&Path> {
+        self.directory.strip_prefix(&self.root).ok().filter(|it| it.file_name().is_some())
+    }
+
+    /// Returns the way from the directory to a path of the snapshot.
+    fn seen_from_directory(&self, path: &Path) -> PathBuf {
+        let directory = self.subfolder().unwrap_or(Path::new("")).display().to_string();
+        LeftOut { directory, ..LeftOut::default() }.seen_from_directory(path)
     }
 
     /// Tells the user that the work runs in the directory itself.
@@ -189,16 +195,18 @@ impl<'a> Placement<'a> {
         files: BTreeMap<PathBuf, PathBuf>,
         texts: &[String],
     ) -> Result<String, Failure> {
-        let Self { request, directory, .. } = self;
-        let mut additions = folder::additions(directory)?;
-        let mut remarks = Vec::new();
+        let Self { request, root, .. } = self;
+        let mut additions = folder::additions(root)?;
+        additions.start = self.subfolder().map(Path::to_owned);
+        let withholding = results::withhold(client, &global.namespace, self, texts, &mut additions);
+        let mut remarks = Box::pin(withholding).await?;
 
-        let fetched = fetched::earlier(global, directory, request.fetch);
-        additions.withheld.extend(fetched.clone());
-        let mut complete = self.with_ignored_data(additions.clone())?;
+        let fetched = fetched::earlier(global, root, request.fetch);
+        let mut without_fetched = additions.clone();
+        without_fetched.withheld.extend(fetched.clone());
+        let mut complete = self.with_ignored_data(without_fetched)?;
         if let Some(path) = fetched {
-            if fetched::may_be_used(directory, &path, &complete.0, texts)? {
-                additions.withheld.clear();
+            if fetched::may_be_used(root, &path, &complete.0, texts)? {
                 complete = self.with_ignored_data(additions)?;
             } else {
                 let path = path.display();
@@ -214,14 +222,15 @@ impl<'a> Placement<'a> {
                 "without {} (the job keeps what it wrote there; `touch` a file to send yours)",
                 folder::first_names(&names)
             ));
-            additions.withheld.extend_from_slice(&self.outdated);
+            let start = self.subfolder().unwrap_or(Path::new(""));
+            additions.withheld.extend(self.outdated.iter().map(|path| start.join(path)));
         }
         if request.submitter == Submitter::Apply {
-            remarks.extend(secrets::withhold(directory, &mut additions)?);
+            remarks.extend(secrets::withhold(root, &mut additions)?);
         }
 
         additions.files.extend(files);
-        let digest = folder::send_additions(client, global, directory, additions, &remarks).await?;
+        let digest = folder::send_additions(client, global, root, additions, &remarks).await?;
         for message in messages {
             print_message(message);
         }
@@ -237,7 +246,9 @@ impl<'a> Placement<'a> {
         if !self.is_shared {
             return Ok((additions, Vec::new()));
         }
-        let added = additions.add_ignored(&self.directory, self.request.share);
+        let absolute = |path: &PathBuf| without_parent_steps(&self.directory.join(path));
+        let shared = Vec::from_iter(self.request.share.iter().map(absolute));
+        let added = additions.add_ignored(&self.root, &shared);
         Ok((additions, added.map_err(|error| folder::not_sent(&error))?))
     }
 }
@@ -261,31 +272,7 @@ pub(crate) async fn place_again<'a>(
     Ok(Placement { outdated, ..Placement::find(client, global, directory, request).await? })
 }
 
-/// Returns the warning for trials that run in one folder. `command` starts them in private ones.
-pub(crate) fn shared_trials_warning(command: &str) -> String {
-    format!(
-        "warning: all trials run in the same folder, so they may overwrite each other's files and \
-         report wrong results; `{command}` gives each trial a copy"
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_search_is_private_on_a_shared_folder_unless_the_user_chooses() {
-        for (submitter, on_shared_folder) in [
-            (Submitter::Run, Workspace::Shared),
-            (Submitter::Apply, Workspace::Shared),
-            (Submitter::Search, Workspace::Private),
-        ] {
-            assert_eq!(choose(submitter, None, true), on_shared_folder);
-            assert_eq!(choose(submitter, None, false), Workspace::Private);
-            for requested in [Workspace::Private, Workspace::Shared] {
-                assert_eq!(choose(submitter, Some(requested), true), requested);
-                assert_eq!(choose(submitter, Some(requested), false), requested);
-            }
-        }
-    }
+/// Splits a command or a variable into the words that may be paths or the names of modules.
+fn words_of(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_alphanumeric() && !"._-/".contains(c)).filter(|it| !it.is_empty())
 }

@@ -38,12 +38,12 @@ use muster_launch::manifest::TrainingSpec;
 use muster_launch::search::SearchSpec;
 use muster_launch::threads;
 use muster_model::ErrorCode;
+use muster_model::run_record::RunRecord;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use self::args::Run;
 use self::existing::{Existing, delete_ended, job_with_name, jobs_of, replace};
-use self::repeat::Written;
 use self::resume::Source;
 use super::cp;
 use super::pipeline::{dry_run, start};
@@ -73,7 +73,7 @@ use crate::target::{Target, get_request};
 #[derive(Clone, Copy)]
 enum Origin<'r> {
     Files(Source),
-    Repeated(&'r Written<'r>),
+    Repeated(&'r RunRecord),
 }
 
 pub(super) async fn run(global: &Global, args: &mut Run) -> Result<ExitCode, Failure> {
@@ -115,7 +115,7 @@ pub(super) async fn run(global: &Global, args: &mut Run) -> Result<ExitCode, Fai
     if search.is_none() && !args.verbose {
         script::hide_routine(global, args)?;
     }
-    let (training, in_place) = Box::pin(script::prepare(&client, global, args)).await?;
+    let training = Box::pin(script::prepare(&client, global, args)).await?;
     outputs::check_mounts(&client, &global.namespace, &args.program.volume).await?;
     let parallel_trials = search.as_ref().map_or(1, SearchSpec::parallel_trials);
     if args.resume.is_none()
@@ -125,7 +125,7 @@ pub(super) async fn run(global: &Global, args: &mut Run) -> Result<ExitCode, Fai
         routine::print(&message);
     }
     if let Some(search) = search {
-        return Box::pin(search::run(&search, &client, global, args, &training, in_place)).await;
+        return Box::pin(search::run(&search, &client, global, args, &training)).await;
     }
 
     if args.detach && args.rm && training.folder.is_some() {
@@ -134,7 +134,8 @@ pub(super) async fn run(global: &Global, args: &mut Run) -> Result<ExitCode, Fai
         );
     }
 
-    if args.detach && in_place.is_some() {
+    let is_in_place = training.folder.is_none() && args.workspace.workspace.is_none();
+    if args.detach && is_in_place && args.resume.is_none() {
         routine::print(
             "the job runs the files as they are when it reads them; `--workspace private` runs a \
              copy from the time of the submission",
@@ -244,12 +245,14 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
         }
     }
 
-    if args.submitter() == Submitter::Search {
+    let mut request = args.workspace_request();
+    request.submitter = if args.resume.is_some() { Submitter::Resume } else { Submitter::Run };
+    if args.needs_experiment || args.resume.is_none() && experiment::should_follow(&manifests) {
+        request.submitter = Submitter::Search;
         experiment::prepare_search(&mut manifests)?;
     }
 
     let global = &allocation::select(global, args, Work::Manifests(&manifests))?;
-    let request = args.workspace_request();
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
     if let [manifest] = &manifests[..]
@@ -263,10 +266,9 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
     }
 
     check_all(&client, &global.namespace, &manifests).await?;
-    let attach = workspace::manifests::attach(&client, global, &mut manifests, request);
-    let in_place = Box::pin(attach).await?;
+    Box::pin(workspace::manifests::attach(&client, global, &mut manifests, request)).await?;
     if args.resume.is_none() && experiment::should_follow(&manifests) {
-        return Box::pin(experiment::run(&client, global, args, &manifests, in_place)).await;
+        return Box::pin(experiment::run(&client, global, args, &manifests)).await;
     }
 
     let recording = Recording::of_manifests(&client, global, &args.workspace, &manifests).await;
@@ -353,7 +355,7 @@ async fn submit_and_follow(
         }
     }
 
-    let deletable = Box::pin(deletable(client, &jobs, args, origin)).await;
+    let deletable = if args.rm { jobs.clone() } else { Vec::new() };
     let mut aborted = vec![None; jobs.len()];
     let inspect = async {
         for (job, aborted) in jobs.iter().zip(&mut aborted) {
@@ -367,8 +369,8 @@ async fn submit_and_follow(
             match origin {
                 Origin::Files(source) if may_resume => resume::advise(client, job, source).await,
                 Origin::Files(_) => {}
-                Origin::Repeated(run) => {
-                    repeat::check_packages(client, &reconnect.global, job, run.record).await
+                Origin::Repeated(record) => {
+                    repeat::check_packages(client, &reconnect.global, job, record).await
                 }
             }
             if args.resume.is_some() && matches!(ended, Ended::Succeeded(_)) {
@@ -387,31 +389,6 @@ async fn submit_and_follow(
     report(&jobs, &ended, &aborted, args.output.output)?;
     let worst = ended.iter().map(|ended| ended.exit_code(args.exit_code)).max().unwrap_or(0);
     Ok(ExitCode::from(worst))
-}
-
-/// Returns the jobs that `--rm` deletes, provided that `--fetch` gets all their files.
-async fn deletable(
-    client: &Client,
-    jobs: &[api::Ref],
-    args: &Run,
-    origin: Origin<'_>,
-) -> Vec<api::Ref> {
-    if !args.rm {
-        return Vec::new();
-    }
-    let mut deletable = Vec::new();
-    for job in jobs {
-        let is_kept = match origin {
-            Origin::Repeated(run) if args.fetch.is_none() => {
-                run.prevents_deletion(client, job).await
-            }
-            _ => false,
-        };
-        if !is_kept {
-            deletable.push(job.clone());
-        }
-    }
-    deletable
 }
 
 /// Carries out `--fetch` and `--rm`.

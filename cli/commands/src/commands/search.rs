@@ -1,4 +1,4 @@
-//! `muster search`: `muster run --search`, with a private workspace for each trial.
+//! `muster search`: another way to write `muster run --search`.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -66,7 +66,6 @@ fn adapt(argument: Arg) -> Arg {
 pub(super) async fn run(global: &Global, command: SearchCommand) -> Result<ExitCode, Failure> {
     let mut args = command.run;
     let search = &mut args.program.search;
-    search.is_command = true;
 
     let is_file = |word: &mut String| !word.contains('=') || Path::new(word).exists();
     args.files.extend(search.parameters.extract_if(.., is_file).map(PathBuf::from));
@@ -85,5 +84,6 @@ pub(super) async fn run(global: &Global, command: SearchCommand) -> Result<ExitC
         ));
     }
 
+    args.needs_experiment = true;
     Box::pin(super::run::run(global, &mut args)).await
 }

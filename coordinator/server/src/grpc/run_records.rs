@@ -48,7 +48,9 @@ pub(super) async fn record_code(
         require_own_account(&caller, job)?;
 
         let missing = || Status::failed_precondition("the coordinator has not received the code");
-        let code = match measured_role(job).pod.options().folder() {
+        let options = measured_role(job).pod.options();
+        let code = match options.folder() {
+            Some(sent) if options.subfolder() == Some(&request.directory) => sent.to_owned(),
             Some(sent) => {
                 // A job that resumes keeps its copy, which has only its own directory.
                 let directory = std::mem::take(&mut request.directory);

@@ -3,36 +3,37 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use muster_client::Client;
+use muster_client::{Client, JobPhases as _};
 use muster_host::paths::names_file_in;
 use muster_kinds::{Resource, parse_documents};
-use muster_launch::shell::shell_line;
 use muster_model::annotations::{FOLDER, Folder, JobOptions, PACKAGES, WORKSPACE, Workspace};
 use muster_model::{MetaField, ObjectMeta};
 use serde_json::Value;
 
-use super::{Placement, Request, Submitter, shared_trials_warning};
+use super::{Placement, Request, Submitter, words_of};
 use crate::args::Global;
 use crate::cluster::{folder, nodes, objects};
 use crate::exit::Failure;
 use crate::files::Manifest;
-use crate::output::print_message;
+use crate::output::{print_message, printable};
 use crate::target::get_request;
 
-/// Uploads the directory of each manifest that has objects with a private workspace. Returns a
-/// directory in which work runs in place by default, if there is one.
+/// Uploads a snapshot for each object of the manifests that gets a private workspace.
 pub(crate) async fn attach(
     client: &Client,
     global: &Global,
     manifests: &mut [Manifest],
     request: Request<'_>,
-) -> Result<Option<PathBuf>, Failure> {
-    let texts = manifests.iter().map(|manifest| String::from_utf8_lossy(&manifest.bytes).into());
+) -> Result<(), Failure> {
+    let mut texts = Vec::new();
+    for document in manifests.iter().flat_map(|it| parse_documents(&it.bytes).unwrap_or_default()) {
+        add_texts(&document.value, &mut texts);
+    }
     let mut submission = Submission {
         client,
         global,
         request,
-        texts: texts.collect(),
+        texts,
         placements: Vec::new(),
         sent: BTreeMap::new(),
     };
@@ -43,8 +44,7 @@ pub(crate) async fn attach(
     if submission.placements.is_empty() && !request.share.is_empty() {
         print_message("warning: --share has no effect: nothing gets a new private workspace");
     }
-    let in_place = submission.placements.into_iter().find(Placement::is_in_place_by_default);
-    Ok(in_place.map(|placement| placement.directory))
+    Ok(())
 }
 
 /// Remembers what was done for earlier manifests, because several may be in one directory.
@@ -52,11 +52,18 @@ struct Submission<'a> {
     client: &'a Client,
     global: &'a Global,
     request: Request<'a>,
-    /// The text of each manifest.
+    /// The commands and variables of all manifests.
     texts: Vec<String>,
     placements: Vec<Placement<'a>>,
     /// The digests of snapshots, by their directory.
     sent: BTreeMap<PathBuf, String>,
+}
+
+enum Existing {
+    /// The object stays, with this snapshot. `None` leaves its workspace as it is.
+    Keeps(Option<String>),
+    /// The object is new, is replaced, or resumes with the present files.
+    NeedsWorkspace,
 }
 
 impl<'a> Submission<'a> {
@@ -117,88 +124,101 @@ impl<'a> Submission<'a> {
         all: &[Value],
         manifest: &Manifest,
     ) -> Result<Option<String>, Failure> {
-        let submitter = self.request.submitter;
         let options = JobOptions::of(document);
         let request = self.request.or_annotated(options.workspace);
-        let is_chosen = request.chosen().is_some();
-        if options.folder.is_some() || (options.submit_dir.is_some() && !is_chosen) {
+        if options.folder.is_some() || request.workspace == Some(Workspace::Shared) {
             return Ok(None);
+        }
+        match self.existing(document).await? {
+            Existing::Keeps(digest) => return Ok(digest),
+            Existing::NeedsWorkspace => {}
         }
 
         let directory = manifest.directory.join(options.submit_dir.unwrap_or_default());
         let directory: PathBuf = directory.components().collect();
         let names_file = all.iter().any(|it| names_any(it, &|text| has_file(&directory, text)));
-        let needs_files = is_chosen || names_file;
-        let is_experiment = document["kind"] == "Experiment";
-        let may_harm_files =
-            is_experiment || names_any(document, &|text| has_directory(&directory, text));
-        if !needs_files && !may_harm_files && request.fetch.is_none() {
+        let is_chosen = request.chosen().is_some() || !request.share.is_empty();
+        // A service has no results, and follows the edits of its code when it restarts.
+        let is_plain_service = document["kind"] == "InferenceService" && !is_chosen;
+        if is_plain_service && (!names_file || options.submit_dir.is_some()) {
             return Ok(None);
+        }
+        if !is_chosen
+            && !is_plain_service
+            && !names_entry(all, &directory, manifest)?
+            && !names_file
+        {
+            return self.send_empty(manifest, "names no file beside it").await.map(Some);
         }
 
-        if submitter == Submitter::Apply && self.exists(document, needs_files).await? {
-            return Ok(None);
-        }
         // If Muster has just started, wait for its node to join.
-        if needs_files || submitter != Submitter::Apply {
-            nodes::of(self.client).await?;
-        }
-
+        nodes::of(self.client).await?;
         let placement = self.place(&directory, request).await?;
-        if is_experiment && placement.is_in_place_by_default() {
-            let command = shell_line(&["muster", "search", &manifest.name]);
-            print_message(shared_trials_warning(&command));
-        } else if may_harm_files && placement.is_in_place_by_default() {
-            print_message(format!(
-                "unlike in a container, {} can change and delete your files there; `--workspace \
-                 private` gives it a copy",
-                manifest.name
-            ));
-        }
-        if placement.workspace == Workspace::Private && !needs_files && request.fetch.is_some() {
-            print_message(format!(
-                "warning: --fetch will find nothing: {} names no file beside it, so the nodes do \
-                 not keep its working directory; add `--workspace private`",
-                manifest.name
-            ));
-        }
-        if placement.workspace == Workspace::Shared || !needs_files {
+        if is_plain_service && placement.is_shared {
             return Ok(None);
         }
-
-        match self.send(&placement, names_file).await {
-            // The image may have the files.
-            Err(failure) if submitter == Submitter::Apply && !is_chosen => {
-                print_message(format!(
-                    "warning: {} names files in {}, but nodes that do not see this folder run \
-                     without them: {failure}",
-                    manifest.name,
-                    directory.display()
-                ));
-                Ok(None)
-            }
-            digest => digest.map(Some),
+        if folder::is_withheld_home(&directory) && !names_file {
+            return self.send_empty(manifest, "is in a home directory").await.map(Some);
         }
+        if let Some(digest) = self.sent.get(&directory) {
+            return Ok(Some(digest.clone()));
+        }
+
+        let sending = placement.send(self.client, self.global, BTreeMap::new(), &self.texts);
+        let digest = Box::pin(sending).await?;
+        self.sent.insert(directory, digest.clone());
+        Ok(Some(digest))
     }
 
-    /// Returns whether the object of a document exists. If it `needs_files`, says that it keeps
-    /// those that it has.
-    async fn exists(&self, document: &Value, needs_files: bool) -> Result<bool, Failure> {
-        let Ok(resource) = Resource::of_manifest(document) else { return Ok(false) };
-        let Some(name) = document.given_name() else { return Ok(false) };
+    /// Returns what the object that has the name of a document means for its workspace.
+    async fn existing(&self, document: &Value) -> Result<Existing, Failure> {
+        let Some((resource, name)) =
+            Resource::of_manifest(document).ok().zip(document.given_name())
+        else {
+            return Ok(Existing::NeedsWorkspace);
+        };
         let namespace = document.namespace().unwrap_or(&self.global.namespace);
         let request = get_request(&resource.info().qualified(), namespace, name);
         let object = match self.client.get(request).await {
-            Ok(object) => objects::parse(&object)?,
+            Ok(object) => object,
             Err(error) if error.is_transient() => return Err(error.into()),
             // If the name or the namespace is at fault, the submission says so.
-            Err(_) => return Ok(false),
+            Err(_) => return Ok(Existing::NeedsWorkspace),
         };
 
-        if needs_files && JobOptions::of(&object).sent_folder().is_some() {
+        let stored = objects::parse(&object)?;
+        let sent = JobOptions::of(&stored).sent_folder().map(str::to_owned);
+        let submitter = self.request.submitter;
+        let job = object.summary.filter(|job| !job.deleting);
+        let continues = job.as_ref().is_some_and(|job| job.is_suspended());
+        let continues = continues || submitter == Submitter::Resume;
+        let is_active = job.is_some_and(|job| !job.is_finished() && !job.is_suspended());
+        if submitter != Submitter::Apply && !is_active {
+            // A job that has run in place has its checkpoints there.
+            let stays_in_place = continues && sent.is_none() && self.request.workspace.is_none();
+            return Ok(if stays_in_place {
+                Existing::Keeps(None)
+            } else {
+                Existing::NeedsWorkspace
+            });
+        }
+
+        if sent.is_some() && sent != Some(folder::empty()?.digest.to_string()) {
             print_message(format!("{name} keeps the folder that was sent when it was created"));
         }
-        Ok(true)
+        Ok(Existing::Keeps(if submitter == Submitter::Apply { None } else { sent }))
+    }
+
+    /// Gives a job an empty workspace, in which its nodes keep what it writes.
+    async fn send_empty(&self, manifest: &Manifest, reason: &str) -> Result<String, Failure> {
+        if self.request.submitter != Submitter::Apply {
+            print_message(format!(
+                "folder: an empty one, because {} {reason}; `--workspace private` runs in a copy of \
+                 its directory, and `--workspace shared` in the directory itself",
+                manifest.name
+            ));
+        }
+        folder::send_empty(self.client, &self.global.namespace).await
     }
 
     async fn place(
@@ -214,31 +234,8 @@ impl<'a> Submission<'a> {
         }
 
         let placement = Placement::find(self.client, self.global, directory, request).await?;
-        if placement.workspace == Workspace::Shared {
-            placement.announce_in_place();
-        }
         self.placements.push(placement.clone());
         Ok(placement)
-    }
-
-    async fn send(
-        &mut self,
-        placement: &Placement<'_>,
-        names_file: bool,
-    ) -> Result<String, Failure> {
-        let Self { client, global, .. } = *self;
-        let directory = &placement.directory;
-        if let Some(digest) = self.sent.get(directory) {
-            return Ok(digest.clone());
-        }
-        if folder::is_withheld_home(directory) && !names_file {
-            print_message("the job starts in an empty directory: a home directory is not sent");
-            return folder::send_files(client, global, directory, BTreeMap::new()).await;
-        }
-
-        let digest = placement.send(client, global, BTreeMap::new(), &self.texts).await?;
-        self.sent.insert(directory.clone(), digest.clone());
-        Ok(digest)
     }
 }
 
@@ -271,9 +268,52 @@ fn has_file(directory: &Path, text: &str) -> bool {
     names_file_in(directory, text.split_whitespace())
 }
 
-fn has_directory(directory: &Path, text: &str) -> bool {
-    let mut relative = text.split_whitespace().filter(|word| !word.starts_with('/'));
-    relative.any(|word| directory.join(word).is_dir())
+/// Whether documents name a file, a folder or a module of a directory. Fails if they name a file
+/// outside it, which a snapshot would lack.
+fn names_entry(
+    documents: &[Value],
+    directory: &Path,
+    manifest: &Manifest,
+) -> Result<bool, Failure> {
+    let mut texts = Vec::new();
+    for document in documents {
+        add_texts(document, &mut texts);
+    }
+    let mut is_named = false;
+    for word in texts.iter().flat_map(|text| words_of(text)).filter(|it| !it.starts_with('/')) {
+        if word.starts_with("../") && directory.join(word).is_file() {
+            return Err(Failure::usage(printable(&format!(
+                "{} names {word}, but runs in a copy of only {}; add `--workspace shared` to run \
+                 it in that directory itself, or move it to a directory that has all its files",
+                manifest.name,
+                directory.display()
+            ))));
+        }
+        let top = word.split('/').next().unwrap_or(word);
+        let module = top.split('.').next().unwrap_or(top);
+        let names = [top, module, &format!("{module}.py")];
+        is_named |= names.iter().any(|it| !["", ".."].contains(it) && directory.join(it).exists());
+    }
+    Ok(is_named)
+}
+
+/// Adds the texts of a manifest through which its programs can get paths.
+fn add_texts(value: &Value, texts: &mut Vec<String>) {
+    const FIELDS: [&str; 6] = ["command", "args", "entrypoint", "value", "workingDir", PACKAGES];
+    let fields = value.as_object().into_iter().flatten();
+    for (name, field) in fields {
+        let items = field.as_array().map_or(std::slice::from_ref(field), Vec::as_slice);
+        if FIELDS.contains(&name.as_str()) {
+            texts.extend(items.iter().filter_map(Value::as_str).map(str::to_owned));
+        } else if name == "data" && value["kind"] == "ConfigMap" {
+            let scripts = field.as_object().into_iter().flat_map(|data| data.values());
+            texts.extend(scripts.filter_map(Value::as_str).map(str::to_owned));
+        } else if let Some(path) = field.as_str().and_then(|text| text.strip_prefix("file://")) {
+            texts.push(path.to_owned());
+        } else {
+            items.iter().for_each(|item| add_texts(item, texts));
+        }
+    }
 }
 
 /// Returns whether `is_named` accepts a command, an entrypoint or a package list, or an initializer

@@ -13,7 +13,7 @@ use crate::cluster::workspace::{Request, Submitter, WorkspaceOptions};
 #[command(
     override_usage = "muster run [OPTIONS] -- PROGRAM [ARG]...\n       muster run [OPTIONS] -m \
                       MODULE [-- ARG...]\n       muster run [OPTIONS] FILE...\n       muster run \
-                      [OPTIONS] --from RUN"
+                      [OPTIONS] --from RUN [-- ARG...]"
 )]
 pub(crate) struct Run {
     /// Manifest files or directories; - is standard input.
@@ -48,7 +48,7 @@ pub(crate) struct Run {
     #[arg(long, conflicts_with_all = ["detach", "pty"])]
     pub(crate) requeue: bool,
     /// Repeat a run, such as train@1, in a private workspace, with its recorded code, command,
-    /// variables, packages and data.
+    /// variables, packages and data. Arguments after -- are added to its command.
     #[arg(long, value_name = "RUN")]
     pub(crate) from: Option<String>,
     /// The job's working directory. [default: the current directory, or the manifest's directory
@@ -61,16 +61,17 @@ pub(crate) struct Run {
     pub(crate) output: Output,
     #[command(flatten)]
     pub(crate) program: Program,
+    /// Whether the manifests must be those of experiments, as for `muster search`.
+    #[arg(skip)]
+    pub(crate) needs_experiment: bool,
 }
 
 impl Run {
-    pub(crate) fn submitter(&self) -> Submitter {
-        if self.program.search.is_command { Submitter::Search } else { Submitter::Run }
-    }
-
     pub(crate) fn workspace_request(&self) -> Request<'_> {
         // A resumed run may continue from files that were fetched.
         let fetch = if self.resume.is_some() { None } else { self.fetch.as_deref() };
-        Request { fetch, ..self.workspace.request(self.submitter()) }
+        let is_search = !self.program.search.parameters.is_empty();
+        let submitter = if is_search { Submitter::Search } else { Submitter::Program };
+        Request { fetch, ..self.workspace.request(submitter) }
     }
 }

@@ -162,31 +162,6 @@ fn misspelled_option(arguments: &[String], unknown: &str) -> Option<String> {
     meant.filter(|meant| unknown.strip_prefix("--") != Some(*meant)).map(str::to_owned)
 }
 
-/// Returns the `muster search` command for the arguments of `muster run`.
-pub(super) fn as_search(mut arguments: impl Iterator<Item = String>) -> String {
-    let run = run_command();
-    let mut words = vec!["muster".to_owned()];
-    let mut has_command = false;
-    while let Some(word) = arguments.next() {
-        if word == "--" {
-            words.push(word);
-            words.extend(arguments.by_ref());
-        } else if word == "run" && !has_command {
-            has_command = true;
-            words.push("search".into());
-        } else if let Some(values) = word.strip_prefix("--search=") {
-            words.push(values.to_owned());
-        } else if word != "--search" {
-            let has_value = option(&run, &word).is_some_and(|it| takes_next_word(it, &word));
-            words.push(word);
-            if has_value {
-                words.extend(arguments.next());
-            }
-        }
-    }
-    shell_line(&words)
-}
-
 /// Whether a word names a program rather than a manifest.
 fn is_program(word: &str) -> bool {
     let path = Path::new(word);
@@ -203,7 +178,7 @@ fn run_command() -> Command {
     cli.find_subcommand("run").cloned().unwrap_or_default()
 }
 
-/// Returns the options and arguments of this `muster run`, apart from the global ones.
+/// Returns the options and manifests of this `muster run`, apart from the global options.
 pub(super) fn given_options() -> Vec<String> {
     let run = Run::augment_args(Command::new("run"));
     let cli = Global::augment_args(Command::new("muster")).subcommand(run.clone());
@@ -212,10 +187,11 @@ pub(super) fn given_options() -> Vec<String> {
         return vec!["a search".into()];
     };
     let given = run.get_arguments().filter(|argument| {
-        matches.value_source(argument.get_id().as_str()) == Some(ValueSource::CommandLine)
+        let id = argument.get_id().as_str();
+        id != "command" && matches.value_source(id) == Some(ValueSource::CommandLine)
     });
     let name = |argument: &Arg| {
-        argument.get_long().map_or("a program or a manifest".into(), |long| format!("--{long}"))
+        argument.get_long().map_or("a manifest".into(), |long| format!("--{long}"))
     };
     given.map(name).collect()
 }
@@ -302,13 +278,6 @@ mod tests {
         for option in ["-N2", "-e", "--nnodes=2", "--pty", "--mem"] {
             assert_eq!(first_option(&format!("run -d {option} job.yaml")).as_deref(), Some(option));
         }
-    }
-
-    #[test]
-    fn a_search_of_run_is_spelled_as_the_search_command() {
-        let line = "-n run run --search a=1,2 --search=b=3,4 --minimize c -- run --search d";
-        let expected = "muster -n run search a=1,2 b=3,4 --minimize c -- run --search d";
-        assert_eq!(as_search(line.split(' ').map(str::to_owned)), expected);
     }
 
     #[test]

@@ -1,7 +1,10 @@
 //! Shows the configuration of a run, and how another one differs from it.
 
 use muster_launch::shell::shell_line;
+use muster_model::ObjectMeta;
+use muster_model::run_summary::CONTINUES;
 use muster_runs::configuration::{ChangedWords, Configuration};
+use muster_runs::earlier::EarlierRun;
 
 use crate::output::print_message;
 
@@ -29,6 +32,18 @@ pub(super) fn warn_of_differences(name: &str, old: &Configuration, new: &Configu
         command_line(old),
         command_line(new),
     ));
+}
+
+/// Returns what a job has run before it continues with a configuration, one part in each line.
+pub(super) fn earlier_parts(run: &EarlierRun, new: &Configuration) -> Vec<String> {
+    let lines = run.manifest.annotation(CONTINUES).unwrap_or_default().lines();
+    let mut parts = Vec::from_iter(lines.map(str::to_owned));
+    if run.configuration != *new {
+        let variables = shell_line(&run.configuration.variables());
+        let part = format!("{variables} {}", command_line(&run.configuration));
+        parts.push(part.trim_start().replace('\n', " "));
+    }
+    parts
 }
 
 /// Returns the command without its secrets, quoted for a shell.

@@ -3,9 +3,8 @@
 pub(crate) mod earlier;
 mod status;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
@@ -18,7 +17,6 @@ use serde_json::Value;
 use self::earlier::Earlier;
 use self::status::{has_ended, job_of};
 use super::args::Run;
-use super::argument_order;
 use super::node_files::{self, namespace_option};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
@@ -33,7 +31,7 @@ use crate::files::Manifest;
 use crate::jobs::outputs;
 use crate::json::decode;
 use crate::output::{Spinner, line, print_message, print_value, printable, stderr_is_terminal};
-use crate::project::{fetched, written};
+use crate::project::fetched;
 use crate::target::is_job;
 use crate::target::{Target, watch_of};
 
@@ -52,7 +50,7 @@ pub(super) fn should_follow(manifests: &[Manifest]) -> bool {
     kinds.iter().any(|kind| kind == "Experiment") && !kinds.iter().any(is_job)
 }
 
-/// Checks the manifests of `muster search`, and makes all trials keep their jobs unless an
+/// Checks that manifests have experiments, and makes all trials keep their jobs unless an
 /// experiment says otherwise.
 pub(super) fn prepare_search(manifests: &mut [Manifest]) -> Result<(), Failure> {
     // An unreadable manifest is refused later, when it is submitted.
@@ -83,43 +81,13 @@ pub(super) fn prepare_search(manifests: &mut [Manifest]) -> Result<(), Failure> 
     Ok(())
 }
 
-/// The user's folder, if all trials run in it although the user has not asked for that.
-pub(super) struct SharedFolder {
-    directory: PathBuf,
-    /// A time before the first trial has started.
-    since: SystemTime,
-    /// The command that gives each trial a copy.
-    pub(super) search_command: String,
-}
-
-impl SharedFolder {
-    pub(super) fn new(directory: PathBuf) -> Self {
-        let search_command = argument_order::as_search(std::env::args().skip(1));
-        Self { directory, since: SystemTime::now(), search_command }
-    }
-
-    fn warn_if_written(&self) {
-        if let Some(file) = written::any_since(&self.directory, self.since) {
-            print_message(format!(
-                "warning: files such as {} were written in the folder that all trials share. They \
-                 may not be the best trial's, and if trials read them, this result may be wrong; \
-                 `{}` gives each trial a copy",
-                file.display(),
-                self.search_command
-            ));
-        }
-    }
-}
-
-/// Submits experiments and follows them. `in_place` is the directory that trials share by default.
+/// Submits experiments and follows them.
 pub(super) async fn run(
     client: &Client,
     global: &Global,
     args: &Run,
     manifests: &[Manifest],
-    in_place: Option<PathBuf>,
 ) -> Result<ExitCode, Failure> {
-    let shared = in_place.map(SharedFolder::new);
     let mut experiments = Vec::new();
     let mut warned: Vec<String> = Vec::new();
     for manifest in manifests {
@@ -131,7 +99,7 @@ pub(super) async fn run(
         let applied = reply.applied.into_iter().filter_map(|applied| applied.r#ref);
         experiments.extend(applied.filter(|reference| reference.kind == "Experiment"));
     }
-    Box::pin(follow_all(client, global, args, &experiments, &warned, shared.as_ref())).await
+    Box::pin(follow_all(client, global, args, &experiments, &warned)).await
 }
 
 /// Deletes the ended experiments that a manifest runs again.
@@ -182,7 +150,6 @@ pub(super) async fn follow_all(
     args: &Run,
     experiments: &[api::Ref],
     warned: &[String],
-    shared: Option<&SharedFolder>,
 ) -> Result<ExitCode, Failure> {
     let mut results = Vec::new();
     let mut exit = ExitCode::SUCCESS;
@@ -219,11 +186,6 @@ pub(super) async fn follow_all(
             exit = ExitCode::from(EXIT_JOB_FAILED);
         }
 
-        if let Some(shared) = shared
-            && status.best_trial().is_some()
-        {
-            shared.warn_if_written();
-        }
         if args.rm {
             warn_of_deletion(client, experiment, status.best_trial()).await;
         }

@@ -1,11 +1,11 @@
 //! `muster run --resume`: continues an earlier run from its checkpoints, with the present program
 //! and options.
 //!
-//! The earlier job is updated and runs again, or a new job starts from its files without changing
-//! them. Either way, only one job ever writes to a checkpoint folder.
+//! The earlier job is updated and runs again, or a new job starts from its files, of which the earlier
+//! run keeps its own versions. Either way, only one job ever writes to a checkpoint folder.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use muster_client::{Client, api};
 use muster_kinds::parse_documents;
@@ -16,11 +16,15 @@ use muster_model::annotations::{FOLDER, JobOptions, WORKSPACE, Workspace};
 use muster_model::finding::FindingKind;
 use muster_model::pins::LAST_FINITE;
 use muster_model::run_record::RunRecord;
+use muster_model::run_summary::{CONTINUED_SINCE, CONTINUES, SUBFOLDER};
+use muster_outputs::in_place::{Custody, Entry};
 use muster_runs::configuration::{Configuration, initial_checkpoints};
 use muster_runs::earlier::EarlierRun;
+use muster_runs::replacement::Start;
 use muster_runs::resumption::ResumeTarget;
 use serde_json::Value;
 
+use super::configuration::{earlier_parts, warn_of_differences};
 use super::existing::jobs_of;
 use super::refusals::with_flags;
 use super::resume_target::Search;
@@ -28,13 +32,14 @@ use super::{earlier_run, outdated, rerun, saved_run, script};
 use crate::args::Global;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit, submit_accepted};
 use crate::cluster::workspace::manifests::{annotate, starts_jobs};
+use crate::cluster::workspace::results::may_hold_weights;
 use crate::cluster::workspace::{self, Request};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::jobs::training::{self, Checkpoint};
-use crate::jobs::{findings, reopen};
+use crate::jobs::{findings, reopen, written};
 use crate::json::decode;
-use crate::output::print_message;
+use crate::output::{print_message, printable};
 use crate::target::{job_kind, reference_to};
 
 const UPDATE: ApplyOptions =
@@ -98,11 +103,16 @@ pub(super) async fn run_again(
         )));
     }
 
-    let directory = training.directory.as_ref();
+    let directory = Path::new(&training.directory);
     let outdated = Box::pin(outdated::files(client, &earlier, directory)).await?;
-    if earlier.has_sent_folder() && (training.folder.is_none() || !outdated.is_empty()) {
-        let placement =
-            workspace::place_again(client, global, directory, request, outdated).await?;
+    // The job's files stay where they are in its workspace.
+    let subfolder = earlier.annotation(SUBFOLDER);
+    let is_sent = training.folder.is_some() && training.subfolder.as_deref() == subfolder;
+    if earlier.has_sent_folder() && (!is_sent || !outdated.is_empty()) {
+        let depth = Path::new(subfolder.unwrap_or_default()).iter().count();
+        let root = directory.ancestors().nth(depth).unwrap_or(directory).to_owned();
+        let placement = workspace::place_again(client, global, directory, request, outdated);
+        let placement = placement.await?.with_root(root);
         let texts = script::adapt_paths(&mut training, &placement);
         let scratch = tempfile::tempdir()?;
         let packages = training.local_packages.stage(scratch.path())?;
@@ -124,6 +134,19 @@ pub(super) async fn run_again(
         print_message(message);
     }
 
+    let configuration = Configuration::of(&training.manifest());
+    training.continued_since = earlier.annotation(CONTINUED_SINCE).and_then(|it| it.parse().ok());
+    if let Some(number) = earlier.summary.run_number
+        && matches!(cause, Cause::Option)
+        && !earlier.has_sent_folder()
+        && !earlier.has_checkpoint()
+        && earlier.is_rewritten_by(&configuration)
+    {
+        let parent = format!("{}@{number}", earlier.job.name);
+        return Box::pin(continue_as_new_run(client, global, training, &earlier, parent)).await;
+    }
+
+    training.continues = earlier_parts(&earlier, &configuration);
     let mut document = training.manifest();
     match cause {
         Cause::Option => reopen::request(&mut document),
@@ -131,7 +154,7 @@ pub(super) async fn run_again(
     }
     let manifest =
         Manifest { bytes: document.to_string().into_bytes(), ..rerun::manifest(&training) };
-    earlier_run::announce_change(client, &earlier, &Configuration::of(&document)).await;
+    earlier_run::announce_change(client, &earlier, &configuration).await;
     let reply = submit(client, &manifest, &global.namespace, UPDATE).await?;
     if !reply.refused.is_empty() {
         return Err(refused(&manifest, &with_flags(reply.refused)));
@@ -140,6 +163,43 @@ pub(super) async fn run_again(
     reply.applied.iter().for_each(show_warnings);
     earlier_run::confirm(client, &earlier).await?;
     Ok(jobs_of(reply.applied))
+}
+
+/// Continues a program with its own checkpoints in the user's folder. The `parent` stays as an
+/// earlier run, with its record and the copies of its files.
+async fn continue_as_new_run(
+    client: &Client,
+    global: &Global,
+    mut training: TrainingSpec,
+    earlier: &EarlierRun,
+    parent: String,
+) -> Result<Vec<api::Ref>, Failure> {
+    let name = &earlier.job.name;
+    let mut weights = written::list(client, &earlier.job).await.unwrap_or_default();
+    weights.retain(|it| it.output.files.is_none() && may_hold_weights(it.output.path.as_ref()));
+    let is_replaced = |entry: &Entry| {
+        matches!(entry.custody, Custody::OnlyCopy | Custody::Lost)
+            && Path::new(&training.directory).join(&entry.output.path).exists()
+    };
+    let newest = weights.iter().max_by_key(|entry| entry.output.modified_ns);
+    if let Some(Entry { output, .. }) = newest.filter(|entry| is_replaced(entry)) {
+        return Err(Failure::usage(printable(&format!(
+            "{0} was overwritten after {parent} had written it, so the program would continue from \
+             other weights; put it back with `muster cp {parent}:{0} {0}`, or move it away",
+            output.path
+        ))));
+    }
+
+    warn_of_differences(name, &earlier.configuration, &Configuration::of(&training.manifest()));
+    training.continued_since.get_or_insert(earlier.summary.created_ms);
+    training.continues = vec![parent.clone()];
+    let start = Start::Checkpoint { source: Some(&earlier.job) };
+    let created = rerun::create_as(client, global, training, Some(name), start).await?;
+    print_message(format!(
+        "resuming {name} with the files that {parent} has written; Muster knows no checkpoint, so \
+         the program has to find its own"
+    ));
+    Ok(vec![created.finish(client, global).await])
 }
 
 async fn recorded_threads(client: &Client, job: &api::Ref) -> Option<u32> {
@@ -185,7 +245,12 @@ pub(super) async fn manifests(
                     annotate(&mut document, WORKSPACE, Workspace::Private.to_string());
                 }
                 reopen::request_with_current_files(&mut document);
-                runs.push((earlier, Configuration::of(&document)));
+                let configuration = Configuration::of(&document);
+                let parts = earlier_parts(&earlier, &configuration);
+                if !parts.is_empty() {
+                    annotate(&mut document, CONTINUES, parts.join("\n"));
+                }
+                runs.push((earlier, configuration));
             }
             bytes.extend(format!("{document}\n").into_bytes());
         }

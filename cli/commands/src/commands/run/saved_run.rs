@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use muster_client::{Client, api};
+use muster_folders::Additions;
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::threads;
 use muster_model::{ErrorCode, ObjectMeta};
@@ -151,6 +152,8 @@ async fn make_visible(
     let is_copy = training.folder.is_some()
         || !folder::is_shared(client, &global.namespace, directory).await?;
 
+    let start = training.subfolder.as_ref().map(PathBuf::from);
+    let depth = start.iter().flatten().count();
     let mut paths = Vec::new();
     let mut files = BTreeMap::new();
     for checkpoint in checkpoints {
@@ -162,14 +165,16 @@ async fn make_visible(
         for file in checkpoint.files()? {
             files.insert(Path::new(&target).join(&file), checkpoint.path.join(file));
         }
-        paths.push(target);
+        paths.push(format!("{}{target}", "../".repeat(depth)));
     }
 
     if !files.is_empty() {
         print_message("the nodes do not see the checkpoint, so it is sent with the folder");
         let scratch = tempfile::tempdir()?;
         files.extend(training.local_packages.stage(scratch.path())?);
-        training.folder = Some(folder::send_with(client, global, directory, files).await?);
+        let root = directory.ancestors().nth(depth).unwrap_or(directory);
+        let additions = Additions { files, start, ..folder::additions(root)? };
+        training.folder = Some(folder::send_additions(client, global, root, additions, &[]).await?);
     }
     Ok(paths)
 }

@@ -1,10 +1,10 @@
 //! `muster run -- PROGRAM`: a job for a program, without a manifest.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use muster_client::{Client, api};
-use muster_host::paths::names_file_in;
+use muster_folders::source_root;
+use muster_host::paths::{names_file_in, without_parent_steps};
 use muster_launch::batch_script::{self, BatchScript};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::nodes::LabelledNode;
@@ -44,18 +44,17 @@ pub(super) fn hide_routine(global: &Global, args: &Run) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Builds the training, and gives it its workspace. Also returns its directory, if it runs there in
-/// place by default.
+/// Builds the training, and gives it its workspace.
 pub(super) async fn prepare(
     client: &Client,
     global: &Global,
     args: &Run,
-) -> Result<(TrainingSpec, Option<PathBuf>), Failure> {
+) -> Result<TrainingSpec, Failure> {
     let (nodes, known) = known_names::with_nodes(client, &global.namespace, &args.program).await?;
     let Ok(directory) = std::fs::canonicalize(args.workdir.as_deref().unwrap_or(Path::new(".")))
     else {
         // This reports the missing directory, together with all other problems.
-        return Ok((training(global, args, &nodes, &known, true)?, None));
+        return training(global, args, &nodes, &known, true);
     };
 
     let placement = Placement::find(client, global, &directory, args.workspace_request()).await?;
@@ -66,18 +65,30 @@ pub(super) async fn prepare(
     } else if placement.workspace == Workspace::Shared {
         training.turn_file_records_off();
     }
-    if placement.workspace == Workspace::Private {
-        training.folder = send(client, global, args, &mut training, &placement).await?;
-        training.workspace = placement.request.chosen();
-        return Ok((training, None));
+    if placement.workspace == Workspace::Shared {
+        // A run that resumes keeps the workspace that it had.
+        if args.resume.is_none() {
+            placement.announce_in_place();
+        }
+        return Ok(training);
     }
 
-    if args.resume.is_some() {
-        // The run keeps the workspace that it had.
-        return Ok((training, None));
+    training.workspace = placement.request.chosen();
+    // An image would look for the subfolder in its own files.
+    let repository = args.program.image.is_none().then(|| source_root(&directory)).flatten();
+    if let Some(root) = repository.filter(|root| *root != directory) {
+        let mut whole = training.clone();
+        let placement = placement.clone().with_root(root);
+        match Box::pin(send(client, global, args, &mut whole, &placement)).await {
+            Ok(folder) => return Ok(TrainingSpec { folder, ..whole }),
+            Err(failure) if failure.code() == Some(ErrorCode::FOLDER_NOT_SENT) => print_message(
+                format!("warning: the copy has only this folder of its repository: {failure}"),
+            ),
+            Err(failure) => return Err(failure),
+        }
     }
-    placement.announce_in_place();
-    Ok((training, placement.is_in_place_by_default().then_some(directory)))
+    training.folder = Box::pin(send(client, global, args, &mut training, &placement)).await?;
+    Ok(training)
 }
 
 /// Uploads the program's working directory, and adapts the training's paths to it. Returns the
@@ -101,7 +112,7 @@ async fn send(
         if !placement.is_shared {
             return Ok(None);
         }
-        return folder::send_files(client, global, directory, BTreeMap::new()).await.map(Some);
+        return folder::send_empty(client, &global.namespace).await.map(Some);
     }
 
     let scratch = tempfile::tempdir()?;
@@ -125,23 +136,25 @@ async fn send(
 /// other folders beside it. Returns them.
 pub(super) fn adapt_paths(training: &mut TrainingSpec, placement: &Placement<'_>) -> Vec<String> {
     let directory = &placement.directory;
+    training.subfolder = placement.subfolder().map(|it| it.to_string_lossy().into_owned());
     let values = training.env.iter_mut().map(|(_, value)| value);
     let mut texts = Vec::new();
     for word in training.command.iter_mut().chain(values) {
         *word = make_relative(word, &directory.to_string_lossy());
         if placement.is_shared {
-            *word = make_parent_absolute(word, directory);
+            *word = make_parent_absolute(word, placement);
         }
         texts.push(word.clone());
     }
     texts
 }
 
-/// Makes `../PATH` and `NAME=../PATH` absolute if that path exists.
-fn make_parent_absolute(word: &str, directory: &Path) -> String {
+/// Makes `../PATH` and `NAME=../PATH` absolute if that path exists outside the snapshot.
+fn make_parent_absolute(word: &str, placement: &Placement<'_>) -> String {
     let (name, path) = word.split_at(word.find('=').map_or(0, |at| at + 1));
-    let absolute = directory.join(path);
-    if path.starts_with("../") && absolute.exists() {
+    let absolute = placement.directory.join(path);
+    let is_sent = without_parent_steps(&absolute).starts_with(&placement.root);
+    if path.starts_with("../") && !is_sent && absolute.exists() {
         format!("{name}{}", absolute.display())
     } else {
         word.to_owned()
@@ -220,8 +233,8 @@ pub(super) async fn print(
         manifest.set_annotation(WORKSPACE, workspace.to_string());
     } else if placement.is_some_and(|placement| !placement.is_shared) {
         print_message(
-            "warning: the manifest needs nodes that see this folder and its environment, while a \
-             real run would send them; for such a manifest, add `--workspace private`",
+            "warning: the manifest needs nodes that see this folder's environment, while a real \
+             run would send it; for such a manifest, add `--workspace private`",
         );
     }
     if !request.share.is_empty() {

@@ -1,6 +1,5 @@
 //! `muster search` and `muster run --search`: submits the experiment and follows it.
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use muster_client::Client;
@@ -9,40 +8,27 @@ use muster_launch::search::SearchSpec;
 use muster_model::annotations::JobOptions;
 
 use super::args::Run;
-use super::experiment::SharedFolder;
 use super::experiment::earlier::Earlier;
 use super::refusals::with_flags;
 use super::{attachments, experiment, rerun};
 use crate::args::Global;
 use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
-use crate::cluster::workspace::{Submitter, shared_trials_warning};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::print_message;
 
 /// Creates the experiment and follows it. It replaces an ended search of the same program from
 /// the same directory, unless all trials of that one have kept their jobs and `--name` is not
-/// given. `in_place` is the directory that the trials share by default.
+/// given.
 pub(super) async fn run(
     search: &SearchSpec,
     client: &Client,
     global: &Global,
     args: &Run,
     training: &TrainingSpec,
-    in_place: Option<PathBuf>,
 ) -> Result<ExitCode, Failure> {
     if args.detach && args.rm {
         print_message("warning: --rm has no effect on a search with --detach");
-    }
-
-    let shared = in_place.map(SharedFolder::new);
-    if let Some(shared) = &shared {
-        print_message(shared_trials_warning(&shared.search_command));
-    }
-    if args.submitter() == Submitter::Run {
-        print_message(
-            "only the best trial keeps its log, curves and outputs; with `muster search`, all do",
-        );
     }
 
     let lock = rerun::lock_names(global).await?;
@@ -116,6 +102,5 @@ pub(super) async fn run(
 
     print_message(format!("{name}: {}", search.describe()));
 
-    Box::pin(experiment::follow_all(client, global, args, &[created], &warned, shared.as_ref()))
-        .await
+    Box::pin(experiment::follow_all(client, global, args, &[created], &warned)).await
 }
