@@ -127,6 +127,33 @@ fn a_finished_job_goes_when_its_time_to_live_is_over() {
     instance.submit(job).ok();
     instance.muster(&["wait", "brief", "--for=delete", "--timeout=60"]).ok();
     assert_eq!(instance.muster(&["get", "pytorchjob", "brief"]).code, 3);
+    until("its run is deleted too", || {
+        (instance.muster(&["explain", "brief@1"]).code != 0).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_time_to_live_frees_the_name_of_a_job_and_keeps_its_outputs() {
+    let instance = Instance::up();
+    let project = tempfile::tempdir().unwrap();
+    let muster = |words: &str| {
+        let mut command = instance.command(&Vec::from_iter(words.split(' ')));
+        muster_tests::Outcome::of(command.current_dir(project.path()).output().unwrap())
+    };
+    for (name, script) in [("saves", "echo weights > model"), ("quiet", "true")] {
+        let job = Job::shell(name, 0, script)
+            .with("/metadata/annotations/muster.dev~1workspace", "private".into())
+            .with("/spec/runPolicy/ttlSecondsAfterFinished", 0.into());
+        muster(&format!("apply -f {}", job.write(instance.data()).display())).ok();
+        muster(&format!("wait {name} --for=delete --timeout=60")).ok();
+    }
+
+    until("the run without outputs is deleted", || {
+        (muster("explain quiet@1").code != 0).then_some(())
+    });
+    muster("cp saves@1:model .").ok();
+    assert_eq!(std::fs::read_to_string(project.path().join("model")).unwrap(), "weights\n");
 }
 
 #[test]

@@ -211,7 +211,7 @@ fn created_count(status: Option<&str>) -> usize {
 fn job(series: &ObjectKey, owner: &Uid, number: usize) -> CreateJob {
     let name = format!("{}-{number}", series.name);
     let mut gang = jobs::gang(&mut Rng::new(number as u64, &owner.0));
-    // The jobs are deleted soon, so that only the status records that they existed.
+    // The jobs expire soon, and keep their names because they have an owner.
     gang.run_policy.ttl_after_finished = Some(Millis(500));
     gang.run_policy.suspend = false;
     CreateJob {

@@ -76,7 +76,7 @@ fn retention_deletes_the_only_copy_of_an_output_only_by_a_period_of_its_own() {
     let has_expired = |name| (cluster.muster(&["explain", name]).code != 0).then_some(());
 
     let policy = cluster.admin(&["retention", "1s"]).ok();
-    assert!(policy.stderr.contains("--outputs sets a period for such jobs"), "{policy:?}");
+    assert!(policy.stderr.contains("--outputs sets a period for it"), "{policy:?}");
     // Jobs are inspected in the order of their creation.
     until("the job without outputs has expired", || has_expired("quiet"));
     run(&cluster, "cp save/worker-1:model.pt .");

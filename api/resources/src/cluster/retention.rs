@@ -103,21 +103,11 @@ impl Definition for RetentionPolicy {
             }
         }
 
-        let spec = policy.field("spec");
-        let outputs = spec.field("outputs");
-        if outputs.is_set() && !spec.field("jobs").is_set() {
-            findings.note(outputs.path(), "has no effect while jobs are kept for ever");
-        } else if outputs.is_set() {
-            let warning = "destroys the only copy of the models and checkpoints that jobs wrote \
-                into the copies of their folders on the nodes";
+        let outputs = policy.field("spec").field("outputs");
+        if outputs.is_set() {
+            let warning = "destroys the only copy of the models, checkpoints and artifacts of \
+                whatever has expired";
             findings.note(outputs.path(), warning);
-        }
-
-        let experiments = spec.field("experiments");
-        if experiments.is_set() {
-            let warning = "also destroys the only copy of the files that trials wrote into their \
-                folders on the nodes";
-            findings.note(experiments.path(), warning);
         }
     }
 }

@@ -366,6 +366,18 @@ fn a_trial_that_gets_nowhere_is_stopped_while_it_runs() {
 }
 
 #[test]
+fn trials_without_retain_keep_the_jobs_that_hold_last_copies() {
+    let mut world = World::new(&experiment());
+    world.member.has_last_copies = true;
+    world.finish(distance);
+    assert_eq!((&world.status()["trialsSucceeded"], world.jobs().len()), (&json!(12), 12));
+
+    world.member.has_last_copies = false;
+    world.member.settle();
+    assert_eq!(world.jobs().len(), 1, "the best trial keeps its job");
+}
+
+#[test]
 fn a_diverged_trial_is_stopped_and_its_retained_job_stays() {
     let mut manifest = experiment();
     manifest["spec"]["trialTemplate"]["retain"] = json!(true);

@@ -1,9 +1,10 @@
 //! An in-memory member that runs controllers.
 
-use muster_controllers::{Answer, Controller, Manager, Task};
+use muster_controllers::{Answer, Controller, Expired, Manager, Task};
 use muster_model::{MemberId, ObjectKey, Timestamp, Uid};
 use muster_state::{
-    AnnounceMember, Body, Command, DeleteObject, Index, Policy, PutObject, Reply, State, decide,
+    AnnounceMember, Body, Command, DeleteObject, Expire, Index, Policy, PutObject, Reply, State,
+    decide,
 };
 use serde_json::Value;
 
@@ -17,6 +18,8 @@ pub(crate) struct Member {
     pub(crate) clock_offset: u64,
     /// The answer to every question.
     pub(crate) reply: Answer,
+    /// Whether the nodes say that everything which has expired holds the last copy of a file.
+    pub(crate) has_last_copies: bool,
 }
 
 pub(crate) fn key(resource: &str, namespace: &str, name: &str) -> ObjectKey {
@@ -34,6 +37,7 @@ impl Member {
             commands: 0,
             clock_offset: 0,
             reply: Answer::Unavailable("no service".into()),
+            has_last_copies: false,
         };
         let version = env!("CARGO_PKG_VERSION").into();
         let announce = AnnounceMember { id: MemberId(1), address: "a:1".into(), version };
@@ -105,7 +109,7 @@ impl Member {
             let has_due_work = self.manager.has_due_work(&self.state, now);
             let tasks = self.manager.work(&self.state, now);
             assert!(has_due_work || tasks.is_empty(), "unannounced tasks: {tasks:?}");
-            if tasks.is_empty() {
+            if tasks.is_empty() && !self.delete_expired() {
                 return;
             }
             for task in tasks {
@@ -122,6 +126,18 @@ impl Member {
             }
         }
         panic!("it does not come to an end");
+    }
+
+    /// Does what the leader does after it has asked the nodes. Returns whether that was
+    /// anything.
+    fn delete_expired(&mut self) -> bool {
+        let expired = Expired::current(&self.state, self.now()).unless_with_outputs;
+        let targets = Vec::from_iter(expired.into_keys());
+        if self.has_last_copies || targets.is_empty() {
+            return false;
+        }
+        self.command(Body::Expire(Expire { targets, unchanged_since: self.state.applied() }));
+        true
     }
 
     pub(crate) fn object_names(&self) -> Vec<&str> {

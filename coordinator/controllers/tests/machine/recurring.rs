@@ -64,11 +64,16 @@ fn status(member: &Member) -> RecurringStatus {
 #[test]
 fn only_the_newest_of_the_runs_that_have_ended_are_kept() {
     let mut member = start(&json!({"historyLimit": 2}));
+    member.has_last_copies = true;
     let mut node = Node::register(&mut member);
     for minute in 1..=4 {
         advance_to(&mut member, minute * 60);
         node.finish(&mut member, echo);
     }
+    assert_eq!(scheduled_seconds(&member), [60, 120, 180, 240]);
+
+    member.has_last_copies = false;
+    member.settle();
     assert_eq!(scheduled_seconds(&member), [180, 240]);
 }
 

@@ -1,9 +1,8 @@
 //! Archiving, and deletion by the RetentionPolicy.
 
-use muster_controllers::{Answer, JobsWithCopies, Manager, Runs, held_jobs};
+use muster_controllers::{Answer, Runs, held_jobs};
 use muster_kinds::pipelines::{RESULTS, RUNS};
 use muster_kinds::retention::Retention;
-use muster_model::annotations::FOLDER;
 use muster_model::{JobName, JobPhase, Millis, Uid};
 use muster_state::{Apply, Body, CordonNode, CreateJob, EvictGang, Job};
 use serde_json::json;
@@ -89,76 +88,31 @@ fn the_oldest_jobs_are_archived_and_still_belong_to_their_run() {
 }
 
 #[test]
-fn a_job_that_ran_in_a_copy_of_its_folder_expires_only_by_the_period_for_outputs() {
-    let (mut member, mut node, mut template) = with_finished_run();
-    let annotations = &mut template.gang.roles[0].pod.annotations;
-    annotations.insert(FOLDER.into(), format!("sha256:{}", "0".repeat(64)));
-    submit(&mut member, &template, "sent", None);
+fn what_holds_last_copies_expires_only_by_the_period_for_outputs() {
+    let (mut member, mut node, template) = with_finished_run();
+    member.has_last_copies = true;
+    submit(&mut member, &template, "plain", None);
+    submit(&mut member, &template, "brief", Some(Millis(DAY)));
     node.finish(&mut member, echo);
-    let job = member.state.job_by_uid(&Uid("sent".into())).unwrap();
+    let counts =
+        |member: &Member| (member.state.job_count(), member.state.objects_of(RUNS).count());
 
-    member.apply(&Retention::key(), &json!({"jobs": "30d"}));
+    member.apply(&Retention::key(), &json!({"jobs": "30d", "runs": "30d"}));
     wait_days(&mut member, 100);
-    let now = member.state.meta().now;
-    let in_a_month = now.plus(Millis(31 * DAY));
-    assert_eq!(JobsWithCopies::default().expired(&member.state, in_a_month), [job]);
+    member.command(Body::Tick);
+    assert_eq!((counts(&member), member.state.earlier_run_count()), ((4, 1), 1));
 
-    member.apply(&Retention::key(), &json!({"jobs": "30d", "outputs": "110d"}));
+    member.apply(&Retention::key(), &json!({"jobs": "30d", "runs": "30d", "outputs": "110d"}));
     wait_days(&mut member, 9);
-    assert!(member.state.job(job).is_some());
+    assert_eq!(counts(&member), (4, 1));
     wait_days(&mut member, 2);
-    assert!(member.state.job(job).is_none());
-}
-
-#[test]
-fn only_its_nodes_let_a_job_expire_that_no_inventory_has_seen_yet() {
-    let (mut member, mut node, template) = with_finished_run();
-    submit(&mut member, &template, "recent", None);
-    node.finish(&mut member, echo);
-    let job = member.state.job_by_uid(&Uid("recent".into())).unwrap();
-
-    member.clock_offset += 10_000;
-    member.apply(&Retention::key(), &json!({"jobs": "1s"}));
-    member.settle();
-    assert_eq!(JobsWithCopies::default().expired(&member.state, member.state.meta().now), [job]);
-
-    wait_days(&mut member, 1);
-    assert!(member.state.job(job).is_none());
-}
-
-#[test]
-fn a_job_waits_for_an_inventory_of_its_unreachable_node() {
-    let (mut member, mut node, template) = with_finished_run();
-    submit(&mut member, &template, "unseen", None);
-    node.finish(&mut member, echo);
-    let job = member.state.job_by_uid(&Uid("unseen".into())).unwrap();
-    node.lose(&mut member);
-
-    member.apply(&Retention::key(), &json!({"jobs": "1h"}));
-    wait_days(&mut member, 10);
-    assert!(member.state.job(job).is_some());
-    let held = |member: &Member| {
-        let now = member.state.meta().now.plus(Millis(10 * DAY));
-        Vec::from_iter(held_jobs(&member.state, now).into_values())
-    };
-    assert_eq!(held(&member), [[job]]);
-
-    Node::register(&mut member);
-    member.clock_offset += 60_000;
-    member.settle();
-    let now = member.state.meta().now;
-    assert_eq!(Vec::from_iter(held_jobs(&member.state, now).into_values()), [[job]]);
-    assert!(held(&member).is_empty());
-    assert!(member.state.job(job).is_some(), "the node may not have sent an inventory yet");
-
-    wait_days(&mut member, 1);
-    assert!(member.state.job(job).is_none());
+    assert_eq!(counts(&member), (0, 0));
 }
 
 #[test]
 fn only_a_restarted_manifest_waits_for_a_lost_node_that_is_not_its_last() {
     let (mut member, mut first, template) = with_finished_run();
-    let exists = |member: &Member, name: &str| member.state.job_by_uid(&Uid(name.into())).is_some();
+    member.has_last_copies = true;
     submit(&mut member, &template, "restarted", None);
     let job = member.state.job_by_uid(&Uid("restarted".into())).unwrap();
     while member.state.status(job).unwrap().phase != JobPhase::Running {
@@ -178,38 +132,11 @@ fn only_a_restarted_manifest_waits_for_a_lost_node_that_is_not_its_last() {
 
     member.apply(&Retention::key(), &json!({"jobs": "1h"}));
     wait_days(&mut member, 10);
-    assert!(exists(&member, "restarted"));
-    assert!(!exists(&member, "later"));
+    let held =
+        |member: &Member| Vec::from_iter(held_jobs(&member.state, member.now()).into_values());
+    assert_eq!(held(&member), [[job]]);
 
-    // A new leader has not seen the job wait.
-    member.manager = Manager::new(Vec::new());
-    member.apply(&Retention::key(), &json!({}));
-    member.settle();
-    wait_days(&mut member, 1);
     Node::register(&mut member);
-    member.apply(&Retention::key(), &json!({"jobs": "1h"}));
-    member.clock_offset += 60_000;
-    member.settle();
-    assert!(exists(&member, "restarted"), "the node may not have sent an inventory yet");
-
-    wait_days(&mut member, 1);
-    assert!(!exists(&member, "restarted"));
-}
-
-#[test]
-fn a_job_waits_for_an_inventory_after_muster_has_been_stopped() {
-    let (mut member, mut node, template) = with_finished_run();
-    member.apply(&Retention::key(), &json!({"jobs": "1h"}));
-    submit(&mut member, &template, "last", None);
-    node.finish(&mut member, echo);
-    let job = member.state.job_by_uid(&Uid("last".into())).unwrap();
-
-    member.manager = Manager::new(Vec::new());
-    member.clock_offset += DAY;
-    member.apply(&Retention::key(), &json!({"jobs": "2h"}));
-    member.settle();
-    assert!(member.state.job(job).is_some());
-
-    wait_days(&mut member, 1);
-    assert!(member.state.job(job).is_none());
+    assert!(held(&member).is_empty());
+    assert_eq!(member.state.possible_holders(member.state.job(job).unwrap()).len(), 2);
 }

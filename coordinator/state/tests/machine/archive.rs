@@ -77,6 +77,9 @@ fn a_change_takes_a_job_out_of_the_archive_and_a_deletion_leaves_nothing() {
     world.delete("job").unwrap();
     assert!(has_job_gone(&world));
     world.advance(Millis(5_000));
+    assert!(!world.state.is_archived(expiring) && world.state.expired_at(expiring).is_some());
+    let unchanged_since = world.state.applied();
+    world.command(Body::Expire(Expire { targets: vec![Owned::Job(expiring)], unchanged_since }));
     let tables = world.state.tables();
     assert_eq!((world.state.job_count(), tables.events.len(), tables.replicas.len()), (0, 0, 0));
     assert_eq!(world.state.job_id(&key("job")), None);

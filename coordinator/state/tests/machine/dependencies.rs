@@ -67,7 +67,8 @@ fn a_missing_job_may_come_later_and_a_met_dependency_outlives_it() {
     let long = start(&mut world, "long", &after(&[]));
     end(&mut world, short, 0);
     world.advance(Millis(1));
-    assert_eq!((world.phase(short), world.phase(last)), (None, Some(JobPhase::Queued)));
+    assert!(world.state.is_earlier_run(short));
+    assert_eq!(world.phase(last), Some(JobPhase::Queued));
     end(&mut world, long, 0);
     assert_eq!(world.phase(last), Some(JobPhase::Running));
 }

@@ -326,17 +326,26 @@ fn the_deadline_fails_the_job_and_stops_its_ranks() {
 }
 
 #[test]
-fn a_finished_job_is_deleted_when_its_time_to_live_is_over() {
+fn a_finished_job_gives_up_its_name_when_its_time_to_live_is_over() {
     let policy =
         RunPolicy { ttl_after_finished: Some(Millis::from_secs(5)), ..RunPolicy::default() };
     let (mut world, job) = running(&with_policy(0, policy));
     world.end(rank(job, 0), ExitStatus::Code(0));
     world.advance(Millis::from_secs(4));
-    assert!(world.state.job(job).is_some());
+    assert_eq!((world.state.is_earlier_run(job), world.state.expired_at(job)), (false, None));
     world.advance(Millis::from_secs(1));
-    assert!(world.state.job(job).is_none());
-    assert_eq!(world.state.tables().events.len(), 0);
+    assert!(world.state.is_earlier_run(job) && world.state.expired_at(job).is_some());
     assert_eq!(world.state.tables().timers.len(), 0);
+}
+
+#[test]
+fn a_job_that_expires_while_its_ranks_stop_gives_up_its_name_after_that() {
+    let policy = RunPolicy { ttl_after_finished: Some(Millis(0)), ..RunPolicy::default() };
+    let (mut world, job) = running(&with_policy(1, policy));
+    world.end(rank(job, 0), ExitStatus::Code(1));
+    world.advance(Millis(1));
+    world.settle();
+    assert!(world.state.is_earlier_run(job) && !world.state.has_live_replicas(job));
 }
 
 #[test]

@@ -91,7 +91,8 @@ pub(crate) struct SchedulePipeline {
     /// The name of the schedule. [default: the pipeline's name]
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// How many finished runs to keep, with their logs and artifacts. [default: all]
+    /// How many finished runs to keep. Older ones stay only if they have the last copy of an
+    /// artifact; see `muster retention --outputs`. [default: all]
     #[arg(long, value_name = "RUNS")]
     pub(crate) history: Option<u32>,
     /// The maximum number of concurrent runs.
