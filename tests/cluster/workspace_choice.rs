@@ -319,6 +319,14 @@ def own(path: str) -> str:
     project.write("../common/rates.py", "RATE = 20");
     assert_eq!(run("link", "20: b"), 0);
 
+    // Only a module names this file.
+    let rate = beside.join("rate.txt");
+    project.write("model/net.py", &format!("def fit(): return open({rate:?}).read()"));
+    for (name, text) in [("named", "1"), ("edited", "22")] {
+        project.write("../rate.txt", text);
+        assert_eq!(run(name, "20: b"), 1, "only the last step is cached");
+    }
+
     project.write("src/shop.py", "");
     project.muster("model add own run://last-step/train/model").ok();
     project.muster("cp model://own@1 version").ok();

@@ -25,6 +25,9 @@ pub struct Artifact {
     /// Whether the step wrote no file, so that the metadata is all there is, as with metrics.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_file: bool,
+    /// The task that has declared it, and has given it neither a file nor metadata.
+    #[serde(skip)]
+    pub unwritten_by: Option<String>,
     /// The bytes in its files, as the node of the step's first rank has measured them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,

@@ -90,8 +90,8 @@ pub(crate) fn fingerprint(
     } else {
         add(&task.component_ref.name);
         add(&options.cache_key);
-        // A key of the user's own stands for the code and the inputs, not for the mounted data.
-        for name in [MOUNTS, MOUNTED_DIGESTS] {
+        // A key of the user's own stands for the code and the inputs, not for the data in files.
+        for name in [MOUNTS, MOUNTED_DIGESTS, FILES_KEY] {
             if let Some(text) = inputs.settings.metadata.annotation(name) {
                 add(text);
             }

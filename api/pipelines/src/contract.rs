@@ -11,7 +11,7 @@ use crate::artifact::{Artifact, Inputs, Outputs};
 use crate::error::TaskError;
 use crate::folder::is_uid;
 use crate::run::Run;
-use crate::spec::{Component, ParameterSpec};
+use crate::spec::{ArtifactSpec, Component, Definitions, ParameterSpec};
 use crate::values;
 
 /// The file in a step's folder to which it may write an `ExecutorOutput`.
@@ -23,6 +23,10 @@ const SIZES_KEY: &str = "//";
 /// The URI prefixes of buckets, each with the folder in which the SDK expects their files.
 pub const BUCKETS: [(&str, &str); 3] =
     [("gs://", "/gcs"), ("s3://", "/s3"), ("minio://", "/minio")];
+
+/// The types of artifacts that consist of metadata.
+const METADATA_TYPES: [&str; 3] =
+    ["system.Metrics", "system.ClassificationMetrics", "system.SlicedClassificationMetrics"];
 
 /// Identifies an attempt of a step. Each attempt has its own job and folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -120,6 +124,41 @@ impl ExecutorOutput {
         serde_json::from_str(&strict)
     }
 
+    /// Returns the names of the artifacts for which `step` has left neither a file nor metadata.
+    pub(crate) fn unwritten<'d>(
+        &self,
+        definitions: &'d Definitions,
+        step: &str,
+        files: &BTreeMap<String, String>,
+    ) -> Vec<&'d str> {
+        let is_unwritten = |name: &str, spec: &ArtifactSpec| {
+            let title = spec.artifact_type.get("schemaTitle").and_then(Value::as_str);
+            let needs_file = !title.is_some_and(|title| METADATA_TYPES.contains(&title))
+                && !spec.is_artifact_list
+                && !spec.is_optional;
+            let reported = self.artifacts.get(name).and_then(|list| list.artifacts.first());
+            if !needs_file || !reported.map_or(&spec.metadata, |it| &it.metadata).is_empty() {
+                return false;
+            }
+
+            let entry = match reported.and_then(|artifact| artifact.uri.as_deref()) {
+                None => Some(name),
+                // A step may name a place outside its folder, where nothing can be checked.
+                Some(uri) => uri.split('/').skip_while(|part| *part != step).nth(1),
+            };
+            // Programs often add an ending to the path.
+            let is_written = |entry: &str| {
+                written_entries(files).any(|listed| {
+                    listed == entry
+                        || listed.starts_with(entry) && !definitions.artifacts.contains_key(listed)
+                })
+            };
+            files.contains_key(LISTING_KEY) && entry.is_some_and(|entry| !is_written(entry))
+        };
+        let all = definitions.artifacts.iter();
+        all.filter(|(name, spec)| is_unwritten(name, spec)).map(|(name, _)| &**name).collect()
+    }
+
     /// Maps the URI of each artifact to the local path at which the step wrote it.
     pub fn paths(&self) -> BTreeMap<String, String> {
         let path = |artifact: &WrittenArtifact| {
@@ -159,6 +198,7 @@ impl Contract<'_> {
             uri: format!("{}/{name}", self.folder),
             metadata: spec.metadata.clone(),
             no_file: false,
+            unwritten_by: None,
             size: None,
         }]
     }
@@ -231,6 +271,7 @@ impl Contract<'_> {
     pub(crate) fn outputs(&self, files: &BTreeMap<String, String>) -> Result<Outputs, TaskError> {
         let (mut outputs, reported) =
             Self::values(&self.component.output_definitions.parameters, files)?;
+        let unwritten = reported.unwritten(&self.component.output_definitions, &self.id.0, files);
         for (name, spec) in &self.component.output_definitions.artifacts {
             let planned = self.output(name);
             let written = reported.artifacts.get(name).map_or(&[][..], |list| &list.artifacts);
@@ -250,6 +291,7 @@ impl Contract<'_> {
             let mut produced =
                 if produced.is_empty() && !spec.is_artifact_list { planned } else { produced };
             for artifact in &mut produced {
+                artifact.unwritten_by = unwritten.contains(&&**name).then(|| self.task.to_owned());
                 let entry =
                     artifact.uri.strip_prefix(&self.folder).and_then(|rest| rest.split('/').nth(1));
                 if let (Some(entry), Some(listing)) = (entry, files.get(LISTING_KEY)) {

@@ -27,6 +27,11 @@ pub(crate) enum TaskError {
     MissingInputs { names: Vec<String> },
     #[error("it uses the output {output} of {task}, which has no value")]
     MissingValue { task: String, output: String },
+    #[error(
+        "{task} did not write its output {output}, which is needed as the input {input}; make it \
+         write a file or a folder at the path of that output"
+    )]
+    UnwrittenInput { task: String, output: String, input: String },
     #[error("the item of the loop has no value for the field {field}")]
     MissingItemField { field: String },
 

@@ -10,7 +10,7 @@ use crate::artifact::{Artifacts, Outputs};
 use crate::contract::Contract;
 use crate::pipeline::Parameters;
 use crate::platform::{Platform, PodSettings};
-use crate::spec::ParameterSpec;
+use crate::spec::Definitions;
 
 /// The properties of a run that do not depend on its steps.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -202,14 +202,15 @@ pub struct Step {
     pub parameters: Parameters,
     /// The input artifacts.
     pub artifacts: Artifacts,
-    /// The definitions of the output parameters.
-    pub outputs: BTreeMap<String, ParameterSpec>,
+    /// The definitions of the outputs.
+    pub outputs: Definitions,
 }
 
 impl Step {
-    /// Returns whether the files of an earlier step hold all output parameters of this one.
-    pub fn can_reuse(&self, files: &BTreeMap<String, String>) -> bool {
-        Contract::values(&self.outputs, files).is_ok()
+    /// Returns whether the `earlier` step, which has left `files`, wrote all outputs of this one.
+    pub fn can_reuse(&self, earlier: &str, files: &BTreeMap<String, String>) -> bool {
+        Contract::values(&self.outputs.parameters, files)
+            .is_ok_and(|(_, reported)| reported.unwritten(&self.outputs, earlier, files).is_empty())
     }
 }
 

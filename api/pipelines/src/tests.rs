@@ -4,6 +4,7 @@ mod cache_keys;
 mod failures;
 mod large_loops;
 mod references;
+mod unwritten_outputs;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -347,6 +347,9 @@ pub struct CachedResult {
     pub folder: String,
     /// The contents of its files.
     pub files: BTreeMap<String, String>,
+    /// The nodes on which its ranks wrote them, which stay known when its job is deleted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub writers: Vec<muster_model::NodeId>,
     /// The retry of the run in which it was reused.
     #[serde(skip_serializing_if = "is_zero")]
     pub retries: u32,

@@ -241,8 +241,10 @@ fn plan(
             }
             // A retry has made the result that this step had taken from the cache obsolete.
             status.cached.remove(&step.path);
-            if let Some(result) = records::cached_result(view, run, &step, max_cache_age)
-                .filter(|result| !gone.contains(&step.path) && step.can_reuse(&result.files))
+            if let Some(result) =
+                records::cached_result(view, run, &step, max_cache_age).filter(|result| {
+                    !gone.contains(&step.path) && step.can_reuse(&result.step, &result.files)
+                })
             {
                 reused.push((step.path, result));
                 continue;

@@ -107,6 +107,12 @@ impl State {
                 && self.copies_of(&DataKey::outputs(job, Place::Shared)).next().is_some()
     }
 
+    /// Returns the nodes of a job's replicas, each once, in the order of their ranks.
+    pub fn nodes_by_rank(&self, id: JobId) -> Vec<NodeId> {
+        let mut seen = BTreeSet::new();
+        self.replicas_of(id).map(|(_, it)| it.node).filter(|node| seen.insert(*node)).collect()
+    }
+
     /// Returns the nodes of the cluster on which a job may have left any file, or to which such a
     /// file was moved. If its nodes are not recorded, these are all that it could have run on.
     pub fn possible_holders(&self, job: &Job) -> BTreeSet<NodeId> {

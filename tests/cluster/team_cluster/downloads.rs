@@ -241,7 +241,7 @@ fn a_step_and_a_notebook_mount_remote_files() {
     put_on_hub(&cluster, "team/base/a", "text");
     start_hub(&cluster);
     let mount = format!("{}/team/base/resolve/main/a:/data", hub_address());
-    let pipeline = ShellPipeline::new("reads").step("read", &[], "grep text /data/a");
+    let pipeline = ShellPipeline::new("reads").step("read", &[], "grep text /data/a > $0");
     cluster.write("pipeline.yaml", &pipeline.to_yaml());
     let command = ["pipeline", "run", "pipeline.yaml", "--volume", &mount];
     cluster.muster(&command).ok();

@@ -91,7 +91,7 @@ fn bad_input_gets_a_message_in_place_and_no_draft_is_lost() {
     let Some(browser) = Browser::start() else { return };
     let instance = Instance::up();
     let steps =
-        ShellPipeline::new("chain").step("first", &[], "true").step("last", &["first"], "true");
+        ShellPipeline::new("chain").step("first", &[], ": >$0").step("last", &["first"], "true");
     let chain = write(&instance, "chain.yaml", &steps.to_yaml());
     let tab = log_in(&browser, &instance);
     tab.resize(1440);

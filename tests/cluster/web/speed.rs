@@ -172,7 +172,7 @@ fn large_pages(instance: &Instance, tab: &Tab<'_>) {
 
 /// Returns a pipeline of twenty rows of ten steps, each as large as a compiled Python function.
 fn two_hundred_steps() -> String {
-    let script = format!("true # {}", "source ".repeat(200));
+    let script = format!(": >$0 # {}", "source ".repeat(200));
     let mut pipeline = ShellPipeline::new("large");
     for n in 0..200_usize {
         let above = n.checked_sub(10).map(|m| [m, m / 10 * 10 + (m + 3) % 10]);

@@ -1,5 +1,7 @@
 //! Evaluates steps, the tasks that run a container or an importer.
 
+use std::collections::BTreeMap;
+
 use muster_model::ObjectMeta as _;
 use muster_model::annotations::WORLD_SIZE;
 use serde_json::{Value, json};
@@ -40,7 +42,7 @@ impl Evaluator<'_> {
         apply_defaults(component, &mut with_defaults);
         let is_overdue = self.run.is_overdue && !context.is_exit_task;
         let CurrentAttempt { attempt, record, not_before, is_repeated } =
-            self.current_attempt(component, path, context, is_overdue);
+            self.current_attempt(task, component, path, context, is_overdue);
 
         let name = path.rsplit('/').next().unwrap_or_default();
         let (id, folder) = match &record {
@@ -115,6 +117,7 @@ impl Evaluator<'_> {
     /// Returns the latest attempt of a step, or the one that is due because of a retry.
     fn current_attempt(
         &self,
+        task: &Task,
         component: &Component,
         path: &str,
         context: Context<'_>,
@@ -142,14 +145,45 @@ impl Evaluator<'_> {
             return CurrentAttempt { attempt, not_before, is_repeated: true, ..first };
         }
 
-        if let Record::Succeeded { files } = &record
-            && attempt.run_retries < self.run.retries
-            && Contract::values(&component.output_definitions.parameters, files).is_err()
-        {
-            return first;
+        if attempt.run_retries < self.run.retries {
+            let outputs = &component.output_definitions;
+            let is_incomplete = |id: &StepId, files: &BTreeMap<String, String>| {
+                let Ok((_, reported)) = Contract::values(&outputs.parameters, files) else {
+                    return true;
+                };
+                let unwritten = reported.unwritten(outputs, &id.0, files);
+                !self.run.has_succeeded && unwritten.iter().any(|name| self.is_used(task, name))
+            };
+            let must_repeat = match &record {
+                Record::Succeeded { files } => {
+                    is_incomplete(&StepId::new(&self.run.id, path, attempt), files)
+                }
+                Record::Cached { id, files, .. } => is_incomplete(id, files),
+                _ => false,
+            };
+            if must_repeat {
+                return first;
+            }
         }
 
         CurrentAttempt { attempt, record: Some(record), ..first }
+    }
+
+    /// Whether another task or the DAG of `task` takes one of its output artifacts.
+    fn is_used(&self, task: &Task, output: &str) -> bool {
+        let spec = self.pipeline.spec();
+        let mut dags = spec.components.values().chain(&spec.root).flat_map(|it| &it.dag);
+        dags.any(|dag| {
+            let is_output = |producer: &str, key: &str| {
+                key == output && dag.tasks.get(producer).is_some_and(|it| std::ptr::eq(it, task))
+            };
+            let inputs = dag.tasks.values().flat_map(|other| other.inputs.artifacts.values());
+            let mut inputs = inputs.flat_map(|input| &input.task_output_artifact);
+            let mut selectors =
+                dag.outputs.artifacts.values().flat_map(|it| &it.artifact_selectors);
+            inputs.any(|it| is_output(&it.producer_task, &it.output_artifact_key))
+                || selectors.any(|it| is_output(&it.producer_subtask, &it.output_artifact_key))
+        })
     }
 }
 
@@ -179,6 +213,20 @@ fn check_required_inputs(component: &Component, inputs: &Inputs) -> Result<(), T
     if names.is_empty() { Ok(()) } else { Err(TaskError::MissingInputs { names }) }
 }
 
+/// Refuses a required input that the step before has not written.
+fn check_written_inputs(component: &Component, inputs: &Inputs) -> Result<(), TaskError> {
+    let definitions = component.input_definitions.artifacts.iter();
+    for (input, _) in definitions.filter(|(_, spec)| !spec.is_optional) {
+        for artifact in inputs.artifacts.get(input).into_iter().flatten() {
+            if let Some(task) = artifact.unwritten_by.clone() {
+                let output = artifact.name.clone();
+                return Err(TaskError::UnwrittenInput { task, output, input: input.clone() });
+            }
+        }
+    }
+    Ok(())
+}
+
 fn prepare_step(
     task: &Task,
     container: &Container,
@@ -188,6 +236,7 @@ fn prepare_step(
 ) -> Result<Step, TaskError> {
     let pipeline = &contract.run.pipeline;
     let component = contract.component;
+    check_written_inputs(component, contract.inputs)?;
     let mut inputs = contract.inputs.clone();
     let mut settings = inputs.settings.clone();
     let mut program = program::resolve(container, contract)?;
@@ -219,7 +268,7 @@ fn prepare_step(
             && !cache::mounts_remote_files(&settings.metadata),
         parameters: contract.inputs.parameters.clone(),
         artifacts: inputs.artifacts,
-        outputs: component.output_definitions.parameters.clone(),
+        outputs: component.output_definitions.clone(),
         not_before: 0,
         uses_workspace,
         program,
@@ -274,6 +323,7 @@ fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Evaluation, Ta
             uri: uri.trim_start_matches("file://").to_owned(),
             metadata: metadata.as_object().cloned().unwrap_or_default(),
             no_file: false,
+            unwritten_by: None,
             size: None,
         };
         outputs.artifacts.insert(name.clone(), vec![artifact]);

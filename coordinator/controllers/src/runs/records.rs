@@ -19,7 +19,7 @@ pub(super) fn latest_attempt(
     path: &str,
 ) -> Option<(Attempt, Record)> {
     let first = Attempt { run_retries: run.retries, step_retries: 0 };
-    if let Some(CachedResult { step, folder, files, retries }) = status.cached.get(path) {
+    if let Some(CachedResult { step, folder, files, retries, .. }) = status.cached.get(path) {
         let id = StepId(step.clone());
         let folder = folder.clone();
         let files = files.clone();
@@ -166,7 +166,9 @@ pub(super) fn cached_result(
     let age = view.now.since(view.state.status(job)?.completed?);
     match record(view.state, job) {
         Record::Succeeded { files } if max_age.is_none_or(|max_age| age < max_age) => {
-            Some(CachedResult { step, folder: run.relocate(&folder), files, retries: run.retries })
+            let writers = view.state.nodes_by_rank(job);
+            let folder = run.relocate(&folder);
+            Some(CachedResult { step, folder, files, writers, retries: run.retries })
         }
         _ => None,
     }

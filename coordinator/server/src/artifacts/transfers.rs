@@ -52,7 +52,9 @@ pub(crate) async fn locate_inputs(
             Ok(transfer) => Location::Copy(transfer),
             // The step itself finds out whether the path exists.
             Err(Missing::Unknown) => continue,
-            Err(missing @ Missing::Unreachable(_)) => Location::Unreachable(missing.to_string()),
+            Err(missing @ (Missing::Unreachable(_) | Missing::Unconfirmed(_))) => {
+                Location::Unreachable(missing.to_string())
+            }
             Err(missing) => Location::Lost(missing.to_string()),
         };
         let location = wire::InputLocation { location: Some(location) };

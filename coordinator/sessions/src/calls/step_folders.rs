@@ -5,9 +5,11 @@
 //! what is left of a start before the job moved.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use muster_kinds::ResourceStatus as _;
+use muster_kinds::pipelines::{RUNS, RunStatus};
 use muster_model::{ISOLATION_LABEL, NodeId, Uid};
 use muster_pipelines::StepFolder;
 use muster_proto::v1::{self as wire, answer, question};
@@ -40,6 +42,10 @@ pub enum Missing {
     NodeRemoved,
     #[error("its run has been deleted, and the nodes {0} each have a different part of it")]
     Scattered(String),
+    #[error(
+        "its run has been deleted, and node {0}, which does not respond, may have a part of it"
+    )]
+    Unconfirmed(String),
     #[error("no node has it")]
     Unknown,
 }
@@ -51,8 +57,9 @@ pub struct FolderSurvey<'s> {
     namespace: &'s str,
     folders: BTreeSet<StepFolder<'s>>,
     asked: BTreeSet<NodeId>,
-    has_asked_all: bool,
     answers: BTreeMap<NodeId, wire::StepFolderStates>,
+    /// The writers of the results that the namespace's runs have reused, by the ids of their steps.
+    reused: OnceLock<BTreeMap<String, Vec<NodeId>>>,
 }
 
 impl<'s> FolderSurvey<'s> {
@@ -69,8 +76,8 @@ impl<'s> FolderSurvey<'s> {
             namespace,
             folders: folders.into_iter().collect(),
             asked: BTreeSet::new(),
-            has_asked_all: false,
             answers: BTreeMap::new(),
+            reused: OnceLock::new(),
         }
     }
 
@@ -95,7 +102,6 @@ impl<'s> FolderSurvey<'s> {
     /// Asks every node that has not been asked yet.
     pub async fn ask_all(&mut self) {
         self.ask(self.state.tables().nodes.iter().map(|(id, _)| *id).collect()).await;
-        self.has_asked_all = true;
     }
 
     async fn ask(&mut self, nodes: BTreeSet<NodeId>) {
@@ -126,16 +132,18 @@ impl<'s> FolderSurvey<'s> {
         (job.key.namespace.as_str() == self.namespace).then_some(job)
     }
 
-    /// Returns the nodes on which a step last ran, by rank.
+    /// Returns the nodes on which a step last ran, by rank, or none if they are unknown.
     pub fn writers(&self, folder: StepFolder<'_>) -> Vec<NodeId> {
-        let Some(job) = self.producer(folder) else { return Vec::new() };
-        let mut nodes = Vec::new();
-        for (_, replica) in self.state.replicas_of(job.id) {
-            if !nodes.contains(&replica.node) {
-                nodes.push(replica.node);
-            }
+        if let Some(job) = self.producer(folder) {
+            return self.state.nodes_by_rank(job.id);
         }
-        nodes
+        let reused = self.reused.get_or_init(|| {
+            let runs = self.state.objects_in(RUNS, self.namespace);
+            let statuses = runs.flat_map(|(key, run)| RunStatus::read(key, run.status.as_deref()));
+            let results = statuses.flat_map(|status| status.cached.into_values());
+            results.filter(|it| !it.writers.is_empty()).map(|it| (it.step, it.writers)).collect()
+        });
+        reused.get(folder.step).cloned().unwrap_or_default()
     }
 
     /// Returns whether a step has only ever run on one node. Its folder can then be on another node
@@ -170,15 +178,10 @@ impl<'s> FolderSurvey<'s> {
         self.folder_on(node, folder)?.owner
     }
 
-    /// Returns the name of a node that has not answered, and may have files of a deleted step that
-    /// `holder` lacks.
-    pub fn silent_node(&self, holder: NodeId, folder: StepFolder<'_>) -> Option<String> {
-        let is_shared = self.original(holder, folder).is_some_and(|it| it.is_shared);
-        if is_shared || self.has_copy(holder, folder) {
-            return None;
-        }
+    /// Returns a node that has not answered.
+    fn silent_node(&self) -> Option<NodeId> {
         let mut nodes = self.state.tables().nodes.iter().map(|(id, _)| *id);
-        nodes.find(|node| !self.answers.contains_key(node)).map(|node| self.node_name(node))
+        nodes.find(|node| !self.answers.contains_key(node))
     }
 
     /// Returns whether the directory at the folder's own path on a node is the whole folder.
@@ -195,8 +198,8 @@ impl<'s> FolderSurvey<'s> {
             })
         };
         if writers.is_empty() {
-            // The step's job is gone, so any node may have files of another rank.
-            return self.has_asked_all
+            // The step's nodes are unknown, so any node may have files of another rank.
+            return self.silent_node().is_none()
                 && !original.is_empty
                 && self.holders(folder).iter().all(adds_nothing);
         }
@@ -226,7 +229,10 @@ impl<'s> FolderSurvey<'s> {
             if names.len() > 1 {
                 return Whereabouts::Missing(Missing::Scattered(names.join(", ")));
             }
-            return Whereabouts::Missing(Missing::Unknown);
+            return Whereabouts::Missing(match self.silent_node() {
+                Some(node) if !names.is_empty() => Missing::Unconfirmed(self.node_name(node)),
+                _ => Missing::Unknown,
+            });
         }
 
         let Some(absent) = writers.iter().find(|node| self.original(**node, folder).is_none())

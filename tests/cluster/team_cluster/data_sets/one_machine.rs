@@ -148,7 +148,8 @@ fn a_resumed_job_keeps_its_version_when_the_alias_has_moved() {
 fn a_custom_cache_key_tells_the_folders_of_a_version_apart() {
     let instance = Instance::up();
     add_clean(&instance, "one");
-    let text = ShellPipeline::new("reads").step("read", &[], "grep a-one /digits/labels").to_yaml();
+    let text =
+        ShellPipeline::new("reads").step("read", &[], "grep a-one /digits/labels > $0").to_yaml();
     let text = text.replace(r#""enableCache":"#, r#""cacheKey":"mine","enableCache":"#);
     assert!(text.contains("mine"), "{text}");
     let file = instance.data().join("pipeline.yaml");

@@ -1,11 +1,12 @@
 //! What stands for the files of this machine in the cache key of a step.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use muster_folders::{Digest, List};
+use muster_model::observation::source_extensions;
 
 use crate::project::mentions::Mentions;
 
@@ -16,18 +17,30 @@ const SYSTEM_FOLDERS: [&str; 9] =
     ["/bin", "/dev", "/etc", "/lib", "/proc", "/run", "/sbin", "/sys", "/usr"];
 /// These are named as places to write to, and always change.
 const SCRATCH_FOLDERS: [&str; 3] = ["/", "/tmp", "/var/tmp"];
+/// A larger file of the project is data, and is not searched for paths.
+const MAX_SOURCE_BYTES: u64 = 4 << 20;
 /// The beginnings of the names of a project's documents.
 const DOCUMENTS: [&str; 4] = ["CHANGELOG", "CONTRIBUTING", "LICENSE", "README"];
 
-/// Returns the absolute paths of this machine that a step names. It may read them in place.
-pub(super) fn absolute_paths(step: &Mentions) -> BTreeSet<PathBuf> {
-    let is_input = |path: &PathBuf| {
-        path.is_absolute()
-            && !SYSTEM_FOLDERS.iter().any(|folder| path.starts_with(folder))
+/// Returns the absolute paths of this machine that a text names. A step may read them in place.
+pub(super) fn absolute_paths(text: &Mentions) -> BTreeSet<PathBuf> {
+    let is_input = |path: &Path| {
+        !SYSTEM_FOLDERS.iter().any(|folder| path.starts_with(folder))
             // The rest of `f"{folder}/.."` is the root.
             && fs::canonicalize(path).is_ok_and(|path| !SCRATCH_FOLDERS.map(Path::new).contains(&&*path))
     };
-    step.words.iter().map(PathBuf::from).filter(is_input).collect()
+    let mut paths = BTreeSet::new();
+    for word in text.words.iter().filter(|word| word.starts_with('/')) {
+        let path = Path::new(word);
+        if is_input(path) {
+            paths.insert(path.to_owned());
+        } else if let Some(folder) = path.parent().filter(|it| !path.exists() && is_input(it)) {
+            // The word may be the beginning of a pattern, as in `f"/data/train_{year}.csv"`.
+            let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
+            paths.extend(entries.filter(|entry| entry.to_string_lossy().starts_with(word)));
+        }
+    }
+    paths
 }
 
 /// The sizes and times of the files below paths, which are read once for all steps.
@@ -36,19 +49,16 @@ pub(super) struct Stamps(BTreeMap<PathBuf, Option<Digest>>);
 
 impl Stamps {
     /// Returns a text that changes with the files at or below these paths.
-    pub(super) fn of(&mut self, paths: &BTreeSet<PathBuf>) -> String {
-        let mut stamps = Vec::new();
+    ///
+    /// # Errors
+    /// Returns a path that has too many entries to be compared.
+    pub(super) fn of<'p>(&mut self, paths: &'p BTreeSet<PathBuf>) -> Result<String, &'p Path> {
+        let mut stamps = String::new();
         for path in paths {
             let found = self.0.entry(path.clone()).or_insert_with(|| stamp(path));
-            stamps.extend(found.map(|digest| digest.to_string()));
+            stamps += &found.ok_or(path.as_path())?.to_string();
         }
-        stamps.concat()
-    }
-
-    /// Returns the paths that have too many entries to be compared.
-    pub(super) fn skipped(&self) -> Vec<String> {
-        let skipped = self.0.iter().filter(|(_, stamp)| stamp.is_none());
-        skipped.map(|(path, _)| path.display().to_string()).collect()
+        Ok(stamps)
     }
 }
 
@@ -81,36 +91,54 @@ fn stamp(top: &Path) -> Option<Digest> {
     Some(Digest::of(lines.concat().as_bytes()))
 }
 
-/// Returns the pipeline's own file and the project's documents, unless a step or a file of the
-/// project names them. What the pipeline's file says about a step is in that step's key anyway.
+/// Returns what the programs and settings among a project's files mention, except for the
+/// pipeline's own file.
+///
+/// # Errors
+/// If one of them cannot be read.
+pub(super) fn mentions_in(root: &Path, list: &List, pipeline: &Path) -> io::Result<Mentions> {
+    let mut mentions = Mentions::default();
+    for path in list.entries().iter().map(|entry| entry.path.as_path()) {
+        if path != pipeline && !is_document(path) {
+            add_file(&mut mentions, &root.join(path))?;
+        }
+    }
+    Ok(mentions)
+}
+
+/// Adds what a file mentions, if it is a program or has settings.
+pub(super) fn add_file(mentions: &mut Mentions, file: &Path) -> io::Result<()> {
+    let add = match ending(file).to_str() {
+        Some("py") => Mentions::add_python,
+        Some(other) if other != "md" && source_extensions().any(|it| it == other) => {
+            Mentions::add_text
+        }
+        _ => return Ok(()),
+    };
+    if fs::metadata(file).is_ok_and(|it| it.is_file() && it.len() <= MAX_SOURCE_BYTES) {
+        add(mentions, &String::from_utf8_lossy(&fs::read(file)?));
+    }
+    Ok(())
+}
+
+fn is_document(path: &Path) -> bool {
+    let is_text = ["", "md", "rst", "txt"].map(Path::new).contains(&ending(path));
+    let name = path.to_string_lossy();
+    is_text && !name.contains('/') && DOCUMENTS.iter().any(|start| name.starts_with(start))
+}
+
+/// Returns the pipeline's own file and the project's documents, unless one of the `texts` names
+/// them. What the pipeline's file says about a step is in that step's key anyway.
 pub(super) fn unnamed_files<'s>(
-    root: &Path,
     list: &List,
     pipeline: &Path,
-    steps: impl Iterator<Item = &'s Mentions>,
+    texts: impl Iterator<Item = &'s Mentions>,
 ) -> BTreeSet<PathBuf> {
-    let paths = || list.entries().iter().map(|entry| entry.path.as_path());
-    let is_document = |path: &Path| {
-        let is_text = ["", "md", "rst", "txt"].map(Path::new).contains(&ending(path));
-        let name = path.to_string_lossy();
-        is_text && !name.contains('/') && DOCUMENTS.iter().any(|start| name.starts_with(start))
-    };
-    let candidates = paths().filter(|path| *path == pipeline || is_document(path));
+    let paths = list.entries().iter().map(|entry| entry.path.as_path());
+    let candidates = paths.filter(|path| *path == pipeline || is_document(path));
     let mut unnamed: BTreeSet<PathBuf> = candidates.map(Path::to_owned).collect();
-
-    for step in steps {
-        unnamed.retain(|path| !may_name(step, path));
-    }
-    for path in paths().filter(|path| *path != pipeline) {
-        let add = match ending(path).to_str() {
-            Some("py") => Mentions::add_python,
-            Some("sh" | "yaml" | "yml") => Mentions::add_text,
-            _ => continue,
-        };
-        let Ok(bytes) = fs::read(root.join(path)) else { return BTreeSet::new() };
-        let mut mentions = Mentions::default();
-        add(&mut mentions, &String::from_utf8_lossy(&bytes));
-        unnamed.retain(|path| !may_name(&mentions, path));
+    for text in texts {
+        unnamed.retain(|path| !may_name(text, path));
     }
     unnamed
 }
@@ -167,9 +195,37 @@ mod tests {
 
             let scan = Scan::read(&root, &folder.path().join("cache"), FOLDER_LIMITS).unwrap();
             let list = List::decode(&scan.list).unwrap();
-            let unnamed = unnamed_files(&root, &list, Path::new("pipeline.py"), [].into_iter());
+            let pipeline = Path::new("pipeline.py");
+            let project = mentions_in(&root, &list, pipeline).unwrap();
+            let unnamed = unnamed_files(&list, pipeline, [&project].into_iter());
             assert_eq!(unnamed, expected.iter().map(PathBuf::from).collect(), "{helper}");
         }
+    }
+
+    #[test]
+    fn the_paths_that_modules_and_settings_name_are_inputs() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        let data = ["rates.csv", "labels.csv", "train_2024.csv"].map(path);
+        for file in data.iter().chain([&path("other.csv")]) {
+            fs::write(file, "1").unwrap();
+        }
+        fs::create_dir(path("project")).unwrap();
+        for (name, text) in [
+            (
+                "load.py",
+                format!("open({:?}); open(f'{}{{year}}.csv')", data[0], path("train_").display()),
+            ),
+            ("settings.json", format!("{{\"labels\": {:?}}}", data[1])),
+            ("README.txt", path("other.csv").display().to_string()),
+        ] {
+            fs::write(path("project").join(name), text).unwrap();
+        }
+
+        let scan = Scan::read(&path("project"), &path("cache"), FOLDER_LIMITS).unwrap();
+        let list = List::decode(&scan.list).unwrap();
+        let project = mentions_in(&path("project"), &list, Path::new("pipeline.py")).unwrap();
+        assert_eq!(absolute_paths(&project), data.into());
     }
 
     #[test]

@@ -44,8 +44,9 @@ struct Snapshot {
     digest: Digest,
     /// Stands for it in cache keys.
     key: Digest,
-    /// The links that lead out of it. A step on this machine can follow them.
-    links_out: BTreeSet<PathBuf>,
+    /// The absolute paths that its files name, and its links that lead out of it. A step on this
+    /// machine can read them.
+    outside: BTreeSet<PathBuf>,
     executors: BTreeSet<String>,
 }
 
@@ -86,30 +87,34 @@ pub(super) async fn attach(
         let mut in_place = cache_key::absolute_paths(step);
         let mut key = String::new();
         if let Some(snapshot) = snapshot.as_ref().filter(|it| it.executors.contains(executor)) {
-            in_place.extend(snapshot.links_out.iter().cloned());
+            in_place.extend(snapshot.outside.iter().cloned());
             key = snapshot.key.to_string();
         }
-        match in_place.first() {
-            Some(path) if timing == Timing::Scheduled && !args.no_cache => print_message(format!(
-                "warning: {} can read {}, whose edits the cache hides from scheduled runs; mount a \
-                 data set instead, or add --no-cache",
-                step_name(executor),
-                path.display()
-            )),
-            _ => key += &stamps.of(&in_place),
+        let stamp = match in_place.first() {
+            Some(path) if timing == Timing::Scheduled => Err((path.as_path(), "a scheduled run")),
+            _ => stamps.of(&in_place).map_err(|path| (path, "so many files")),
+        };
+        match stamp {
+            Ok(stamp) => key += &stamp,
+            Err((path, obstacle)) => {
+                for_each_task(spec, executor, &|task| {
+                    task["cachingOptions"]["enableCache"] = false.into();
+                });
+                // Its result must not be found by a later run that can compare the files.
+                key += "unchecked";
+                if !args.no_cache {
+                    print_message(format!(
+                        "{} is not cached: it can read {}, which cannot be compared for \
+                         {obstacle}; mount a data set instead",
+                        step_name(executor),
+                        path.display()
+                    ));
+                }
+            }
         }
         if !key.is_empty() {
             annotate(spec, executor, FILES_KEY, &Digest::of(key.as_bytes()).to_string());
         }
-    }
-
-    let skipped = stamps.skipped();
-    if !skipped.is_empty() {
-        print_message(format!(
-            "warning: {} has too many files for the cache to compare; after an edit there, add \
-             --no-cache",
-            folder::first_names(&skipped)
-        ));
     }
     Ok(())
 }
@@ -220,7 +225,13 @@ async fn send(
     }
     let scan = folder::scan_and_send(client, global, root, root, additions, &remarks).await?;
     let list = List::decode(&scan.list).map_err(|error| folder::not_sent(&error))?;
-    let unnamed = cache_key::unnamed_files(root, &list, &project.file, steps.values());
+    let mut mentions = cache_key::mentions_in(root, &list, &project.file)?;
+    let unnamed = cache_key::unnamed_files(&list, &project.file, steps.values().chain([&mentions]));
+    if !unnamed.contains(&project.file) {
+        cache_key::add_file(&mut mentions, &root.join(&project.file))?;
+    }
+    let mut outside = cache_key::absolute_paths(&mentions);
+    outside.extend(scan.links_out.iter().map(|link| root.join(link)));
     let key =
         cache_key::digest_without(&list, &unnamed).map_err(|error| folder::not_sent(&error))?;
 
@@ -234,7 +245,7 @@ async fn send(
     Ok(Some(Snapshot {
         digest: scan.digest,
         key,
-        links_out: scan.links_out.iter().map(|link| root.join(link)).collect(),
+        outside,
         executors: steps.keys().cloned().collect(),
     }))
 }
@@ -470,11 +481,13 @@ fn give_snapshot(spec: &mut Value, executor: &str, digest: &str, source_folder: 
     }
 
     // A task's own key lacks its program, so the pipeline's file has to count too.
-    let pipeline = &mut spec["pipelineSpec"];
-    let components = fields(&pipeline["components"]);
-    let components = components.filter(|(_, component)| component["executorLabel"] == executor);
-    let components: Vec<String> = components.map(|(name, _)| name.clone()).collect();
-    extend_own_keys(pipeline, &components, digest);
+    for_each_task(spec, executor, &|task| {
+        if let Some(Value::String(key)) = task.pointer_mut("/cachingOptions/cacheKey")
+            && !key.is_empty()
+        {
+            key.push_str(digest);
+        }
+    });
 }
 
 fn annotate(spec: &mut Value, executor: &str, name: &str, value: &str) {
@@ -483,18 +496,20 @@ fn annotate(spec: &mut Value, executor: &str, name: &str, value: &str) {
     settings["podMetadata"]["annotations"][name] = value.into();
 }
 
-/// Adds the digest to the cache keys that tasks of these components set themselves, because such a
-/// key replaces the usual one.
-fn extend_own_keys(value: &mut Value, components: &[String], digest: &str) {
-    let is_task = components.iter().any(|name| value["componentRef"]["name"] == **name);
-    if is_task
-        && let Some(Value::String(key)) = value.pointer_mut("/cachingOptions/cacheKey")
-        && !key.is_empty()
-    {
-        key.push_str(digest);
-    }
-    for child in value.as_object_mut().into_iter().flat_map(|fields| fields.values_mut()) {
-        extend_own_keys(child, components, digest);
+/// Changes the tasks that an executor runs.
+fn for_each_task(spec: &mut Value, executor: &str, change: &dyn Fn(&mut Value)) {
+    let pipeline = &mut spec["pipelineSpec"];
+    let components = fields(&pipeline["components"]);
+    let components = components.filter(|(_, component)| component["executorLabel"] == executor);
+    let components: Vec<String> = components.map(|(name, _)| name.clone()).collect();
+
+    let mut pending = vec![pipeline];
+    while let Some(value) = pending.pop() {
+        if components.iter().any(|name| value["componentRef"]["name"] == **name) {
+            change(value);
+        } else {
+            pending.extend(value.as_object_mut().into_iter().flat_map(|it| it.values_mut()));
+        }
     }
 }
 
