@@ -5,6 +5,7 @@ Any audit hook doubles the time of code that often calls `id()`, such as `copy.d
 - `open`, `pathlib`, imports and C extensions that call `io.open` all create an `io.FileIO`, which
   assigns its `name` once the file is open. A descriptor in that class sees the assignment, so none
   of them is replaced. Python also opens its script like this, to see whether it is a ZIP file.
+  Another descriptor sees the closing of the files that were written.
 - The few functions of `os` that do not create one are wrapped.
 """
 
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
     from typing import Any
 
     from .opened_files import Observer
+
+    # The path of each open file whose closing is to be noted, and its process, by the file's `id`.
+    WrittenFiles = dict[int, tuple[str, int]]
 
 FLAGS_OF_MODES = {
     "rb": os.O_RDONLY,
@@ -42,13 +46,15 @@ def watch(observer: Observer, frozen: Iterable[dict[Any, Any]]) -> None:
     if "name" in members:
         return
 
-    members["name"] = _name_descriptor(observer)
+    written: WrittenFiles = {}
+    members["name"] = _name_descriptor(observer, written)
+    members["close"] = _close_descriptor(observer, written, members["close"])
     _wrap_functions(observer, frozen)
     # Python caches what it has looked up in classes.
     (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()
 
 
-def _tell(listener: Callable[..., None], /, *arguments: Any, **keywords: Any) -> None:
+def _tell(listener: Callable[..., object], /, *arguments: Any, **keywords: Any) -> None:
     try:
         listener(*arguments, **keywords)
     except TimeoutError:
@@ -58,7 +64,7 @@ def _tell(listener: Callable[..., None], /, *arguments: Any, **keywords: Any) ->
         pass
 
 
-def _name_descriptor(observer: Observer) -> object:
+def _name_descriptor(observer: Observer, written: WrittenFiles) -> object:
     ignored = observer.ignored_reads
     is_writable = io.FileIO.writable
     descriptor_of = io.FileIO.fileno
@@ -72,7 +78,9 @@ def _name_descriptor(observer: Observer) -> object:
         # Python also reports the mode `w+` as `rb+`.
         if flags == os.O_RDWR and not os.fstat(descriptor).st_size:
             flags |= os.O_TRUNC
-        observer.note_open(os.fsdecode(name), flags, descriptor)
+        path = observer.note_open(os.fsdecode(name), flags, descriptor)
+        if path:
+            written[id(file)] = (path, os.getpid())
 
     class Name:
         """It has no `__get__`, so Python reads the name from the file object as usual."""
@@ -93,6 +101,49 @@ def _name_descriptor(observer: Observer) -> object:
                 raise AttributeError("name")
 
     return Name()
+
+
+def _close_descriptor(observer: Observer, written: WrittenFiles, method: Any) -> object:
+    bind = method.__get__
+
+    def close(file: io.FileIO) -> None:
+        path, process = written.pop(id(file), ("", 0))
+        method(file)
+        if process == os.getpid():
+            _tell(observer.note_close, path)
+
+    class Close:
+        """Buffers, `with` and the destructor all look `close` up by its name."""
+
+        def __get__(self, file: io.FileIO | None, owner: type | None = None) -> Any:
+            if file is not None and written and id(file) in written:
+                return lambda: close(file)
+            return bind(file, owner)
+
+    return Close()
+
+
+def noting_close(observer: Observer, path: str | None, result: Any) -> Any:
+    """Notes when a native writer has finished, which is now or at the end of its `with` block."""
+    if path is None:
+        return result
+    if not hasattr(result, "__exit__"):
+        _tell(observer.note_close, path)
+        return result
+
+    class Writer:
+        def __enter__(self) -> Any:
+            return result.__enter__()
+
+        def __exit__(self, *error: Any) -> Any:
+            is_handled = result.__exit__(*error)
+            _tell(observer.note_close, path)
+            return is_handled
+
+        def __getattr__(self, name: str) -> Any:
+            return getattr(result, name)
+
+    return Writer()
 
 
 def _wrap_functions(observer: Observer, frozen: Iterable[dict[Any, Any]]) -> None:

@@ -1,8 +1,8 @@
 """Notes which files a run writes and which sources it reads, and copies those that have changed.
 
 The agent reads the journal in the folder `opened` (docs/development/adr/0088-observed-runs.md).
-Nothing here raises into the program, and only modules that every Python has already loaded are
-used.
+Only `_exit_if_forbidden` raises into the program, and only modules that every Python has already
+loaded are used.
 """
 
 from __future__ import annotations
@@ -46,6 +46,9 @@ UNKNOWN_VERSION = "0"
 DELETED = " (deleted)"
 # A program may rewrite a file at each step.
 WRITE_INTERVAL_NS = 1_000_000_000
+# For this many files, each process notes what they were like when it closed them.
+MAX_CLOSINGS = 1000
+CLOSING_BYTES = 32
 # These write in native code, which Python does not see: the function, and its argument.
 NATIVE_WRITERS = {
     "torch.serialization": ("_open_zipfile_writer", 0),
@@ -79,15 +82,19 @@ class Observer:
         self._read_counts: dict[tuple[str, int, str], int] = {}
         # The suffixes of the files whose reads add nothing, by the folders that the program names.
         self.ignored_reads: dict[str, tuple[str, ...]] = {}
+        # The files whose closings are noted, and those that are rewritten too often for that.
+        self._closings: set[str] = set()
+        self._reopened: set[str] = set()
         self._directory: str | None = None
         self._is_full = False
 
     def note_start(self) -> None:
         self._append("start", "", "/")
 
-    def note_open(self, opened: str, flags: int, descriptor: int) -> None:
+    def note_open(self, opened: str, flags: int, descriptor: int) -> str | None:
+        """Returns the path to pass to `note_close`, if that is wanted."""
         if self._is_full:
-            return
+            return None
         self._wrap_native_writers()
         is_written = flags & (os.O_WRONLY | os.O_RDWR)
         # A file that is empty may just have been created.
@@ -96,13 +103,32 @@ class Observer:
             self._note_read(opened, descriptor, is_input=not is_written)
         if is_written and not self._is_unrecorded(opened):
             kind = "write" if flags & os.O_TRUNC else "append"
-            self._note_write(kind, opened, _real_path(opened, descriptor))
+            path = self._note_write(kind, opened, _real_path(opened, descriptor))
+            # A file that is open for reading too may be mapped, and change after it is closed.
+            return None if flags & os.O_RDWR else path
+        return None
+
+    def note_close(self, path: str) -> None:
+        """Notes the time, size and end of a file, which tell its version from a later one."""
+        open_unobserved = getattr(posix.open, "__wrapped__", posix.open)
+        descriptor = open_unobserved(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+        try:
+            found = posix.fstat(descriptor)
+            # Native code often fills a file that Python has only created.
+            if S_ISREG(found.st_mode) and found.st_size:
+                offset = max(0, found.st_size - CLOSING_BYTES)
+                end = posix.pread(descriptor, found.st_size - offset, offset).hex()
+                self._append("close", f"{found.st_mtime_ns},{found.st_size},{end}", path)
+        finally:
+            posix.close(descriptor)
 
     def note_rename(self, target: str) -> None:
         if not self._is_full and not self._is_unrecorded(target):
             # A link that was renamed has not changed the file to which it points.
             folder, name = os.path.split(target.rstrip("/"))
-            self._note_write("write", target, os.path.join(os.path.realpath(folder), name))
+            path = self._note_write("write", target, os.path.join(os.path.realpath(folder), name))
+            if path and os.path.isfile(path):
+                self.note_close(path)
 
     def note_new_directory(self) -> None:
         self._directory = None
@@ -140,6 +166,7 @@ class Observer:
         may_be_source = not suffix or suffix in self._suffixes
         if self._is_library(opened):
             return
+        self._exit_if_forbidden(descriptor)
         wants_sources = may_be_source and self._note_unless_data(opened, suffix, descriptor)
         wants_inputs = not is_input or self._note_input(opened)
         # `/x.json` and `x.json` have the same key.
@@ -149,6 +176,13 @@ class Observer:
             if len(self.ignored_reads) >= MAX_REMEMBERED:
                 self.ignored_reads.clear()
             self.ignored_reads[folder] = (*ignored, suffix)
+
+    def _exit_if_forbidden(self, descriptor: int) -> None:
+        """Ends a restarted program that opens the checkpoint of another run."""
+        found = posix.fstat(descriptor)
+        path = f"{self._folder}/forbidden/{found.st_size}-{found.st_mtime_ns}"
+        if posix.access(path, os.R_OK):
+            raise SystemExit(os.fsdecode(posix.read(posix.open(path, os.O_RDONLY), 4096)))
 
     def _note_module(self, opened: str, descriptor: int) -> None:
         if self._is_library(opened):
@@ -252,20 +286,28 @@ class Observer:
             pass
         return name
 
-    def _note_write(self, kind: str, opened: str, path: str) -> None:
+    def _note_write(self, kind: str, opened: str, path: str) -> str | None:
+        """Returns the path if its closing is to be noted too."""
         # A link may lead to a pipe, which has no path.
         if path.endswith(DELETED) or not path.startswith("/"):
-            return
+            return None
         is_outside = not path.startswith(self._root)
         if is_outside and (self._is_cache(path) or _is_device(path) or path.startswith("/proc/")):
-            return
+            return None
         if is_outside and path.startswith(self._temporary) and not self._is_chosen(opened):
-            return
+            return None
         now = time.time_ns()
         last = self._noted.get((kind, path))
         if last is None or (kind == "write" and now - last >= WRITE_INTERVAL_NS):
             self._remember(kind, path, now)
             self._append(kind, str(now), path, is_outside)
+            if kind == "write" and len(self._closings) < MAX_CLOSINGS:
+                self._closings.add(path)
+        elif path in self._closings and path not in self._reopened:
+            self._reopened.add(path)
+            self._append("reopen", "", path)
+        is_wanted = kind == "write" and path in self._closings and path not in self._reopened
+        return path if is_wanted else None
 
     def _remember(self, kind: str, path: str, time_ns: int) -> None:
         if len(self._noted) >= MAX_REMEMBERED:
@@ -295,14 +337,15 @@ class Observer:
 
     def _noting_writes(self, function: Any, position: int) -> Any:
         def write(*arguments: Any, **keywords: Any) -> Any:
+            path = None
             try:
                 opened = os.fsdecode(arguments[position])
                 if not self._is_unrecorded(opened):
-                    self._note_write("write", opened, os.path.realpath(opened))
+                    path = self._note_write("write", opened, os.path.realpath(opened))
             except (IndexError, OSError, TypeError, ValueError):
                 # It writes to a buffer.
                 pass
-            return function(*arguments, **keywords)
+            return file_calls.noting_close(self, path, function(*arguments, **keywords))
 
         return write
 

@@ -39,6 +39,8 @@ class Run:
         records = (self.opened / "journal").read_text().split("\0")[1:-1]
         fields = [record.split(" ", 2) for record in records]
         details = {(kind, os.path.relpath(path, self.project)): it for kind, it, path in fields}
+        closings = [key for key in details if key[0] in ("close", "reopen")]
+        self.closings = {key: details.pop(key) for key in closings}
         return output, details
 
 
@@ -297,3 +299,34 @@ def test_a_source_that_is_read_often_does_not_become_data(run):
     (run.project / "config.json").write_text("{}")
     program = "for _ in range(500): open('config.json').close()"
     assert run.start(program)[1] == {("read", "config.json"): ""}
+
+
+def test_a_file_is_noted_as_it_was_closed_unless_it_may_still_change(run):
+    program = """
+import os
+open("dropped", "w").write("ab")
+with open("renamed.tmp", "wb") as file:
+    file.write(b"c" * 40)
+os.replace("renamed.tmp", "renamed")
+open("empty", "w").close()
+open("log", "a").write("d")
+open("mapped", "w+b").write(b"e")
+for _ in range(3):
+    open("often", "w").write("f")
+"""
+    run.start(program)
+    time_ns = (run.project / "dropped").stat().st_mtime_ns
+    assert run.closings.pop(("close", "dropped")) == f"{time_ns},2,6162"
+    assert run.closings.pop(("close", "renamed")).endswith(",40," + "63" * 32)
+    assert set(run.closings) == {("close", "renamed.tmp"), ("close", "often"), ("reopen", "often")}
+
+
+def test_a_program_that_opens_a_forbidden_version_is_ended(run):
+    (run.project / "last.pt").write_text("other")
+    (run.opened / "forbidden").mkdir()
+    version = f"5-{(run.project / 'last.pt').stat().st_mtime_ns}"
+    (run.opened / "forbidden" / version).write_text("not yours")
+    with pytest.raises(subprocess.CalledProcessError) as ended:
+        run.start("try: open('last.pt')\nexcept Exception: pass")
+    assert ended.value.output == "not yours\n"
+    assert run.start("open('last.pt', 'w').write('own'); print(open('last.pt').read())")[0] == "own\n"

@@ -30,6 +30,7 @@ pub struct Journal {
     /// The different versions that were read before the run wrote the file itself.
     reads: BTreeMap<PathBuf, Vec<Version>>,
     writes: BTreeMap<PathBuf, Write>,
+    closings: BTreeMap<PathBuf, Closings>,
     /// The files of which a process has read so many that it has stopped noting them.
     data: BTreeMap<PathBuf, BTreeSet<DataFiles>>,
 }
@@ -47,6 +48,22 @@ struct DataFiles {
 struct Write {
     time_ns: i64,
     keeps_content: bool,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Closings {
+    /// How often the file was opened for writing without a record of its closing.
+    unmatched: i64,
+    latest: Option<Closed>,
+}
+
+/// A file as it was when the run closed it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Closed {
+    pub modified_ns: i64,
+    pub size: u64,
+    /// Its last few bytes.
+    pub end: Vec<u8>,
 }
 
 /// A version of a source file.
@@ -154,6 +171,19 @@ impl Journal {
                 let write =
                     Write { time_ns: detail.parse().ok()?, keeps_content: kind != b"write" };
                 self.writes.insert(path.to_owned(), write);
+                self.closings.entry(path.to_owned()).or_default().unmatched += 1;
+            }
+            b"reopen" => self.closings.entry(path.to_owned()).or_default().unmatched += 1,
+            b"close" => {
+                let mut fields = detail.split(',');
+                let closed = Closed {
+                    modified_ns: fields.next()?.parse().ok()?,
+                    size: fields.next()?.parse().ok()?,
+                    end: hex::decode(fields.next()?).ok()?,
+                };
+                let closings = self.closings.entry(path.to_owned()).or_default();
+                closings.unmatched -= 1;
+                closings.latest = closings.latest.take().max(Some(closed));
             }
             _ => return None,
         }
@@ -180,6 +210,14 @@ impl Journal {
 
     pub fn has_written(&self, path: &Path) -> bool {
         self.written(path).is_some()
+    }
+
+    /// Returns a file as the run has left it, if no process of the run can have changed it since.
+    pub fn closed(&self, path: &Path) -> Option<&Closed> {
+        let closings = self.closings.get(path).filter(|it| it.unmatched == 0)?;
+        let has_same_directory = self.written(path) == self.writes.get(path).copied();
+        let is_known = self.is_complete && !self.lacks_outside && has_same_directory;
+        if is_known { closings.latest.as_ref() } else { None }
     }
 
     pub fn written_paths(&self) -> impl Iterator<Item = &Path> {
@@ -393,35 +431,18 @@ pub fn summarize_entries(entries: Vec<Entry>, limit: usize) -> Vec<Entry> {
     summary
 }
 
-/// What a node finds at a path that is asked of a run that has ended.
-#[derive(Debug, Default)]
-pub struct Finding<'a> {
-    /// What the run has written there.
-    pub written: Vec<&'a Output>,
-    /// Those of them that the folder no longer has, or has in another version.
-    pub changed: Vec<&'a Output>,
-    /// Those of the changed ones that it has in another version.
-    pub replaced: Vec<&'a Output>,
-    pub is_directory: bool,
+/// What a node finds at a path at which a run is not known to have written anything.
+#[derive(Debug)]
+pub struct Unwritten {
     /// Whether any file there was written after the run's end.
     pub has_later_files: bool,
     /// The other runs that have written the present version of a file there, for a message.
     pub other_runs: Vec<String>,
     /// Whether a file there changed while both this run and another one were in the folder.
     pub has_rival_files: bool,
-    pub policy: OtherRuns,
-    /// Whether the coordinator may take the path for an output although it is none.
-    pub is_summarized: bool,
 }
 
-/// Where the files of a path are read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
-    Folder,
-    Copies,
-}
-
-/// Why the files that are read may not be the run's.
+/// What a reader is told about the files that it gets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Doubt {
     #[error("may have been written by another run that was in the folder at the same time")]
@@ -434,17 +455,15 @@ pub enum Doubt {
     OtherRunsFiles(String),
     #[error("was not written by this run, but by {0}")]
     OtherRun(String),
-    #[error("has changed since the run ended, and the node has no copy of all of its files")]
-    Changed,
-    #[error("has changed since the run ended; these are only the files that its node has copied")]
-    OnlyCopies,
     #[error("has changed since the run ended, so the run's own copy is used")]
     Copied,
+    #[error("is taken without {0}, which the run has not written")]
+    LeftOut(String),
     #[error(
-        "has changed since the run ended, and is used as it is now; with the run's number, you get \
-         only its own files"
+        "is copied without {0}, which changed during the run; outside its folder, only what Python \
+         opens counts as a run's output"
     )]
-    PartlyChanged,
+    Unobserved(String),
     #[error("is not among the files that the run is known to have written")]
     NotWritten,
 }
@@ -464,89 +483,29 @@ pub enum Refusal {
          without the run's number, you get the present version"
     )]
     RivalWriter,
-    #[error("was overwritten before the run's node could copy it")]
+    #[error("was overwritten by another program before the run's node could copy it")]
     Contested,
     #[error("was overwritten or deleted after the run had ended, and no copy was kept")]
     Overwritten,
+    #[error("has no outputs of the run; `muster describe RUN` lists those")]
+    NoOutputs,
 }
 
-impl Finding<'_> {
-    /// Decides where the files are read.
+impl Unwritten {
+    /// Decides whether the present files are read. `name` is the policy of the run's name.
     ///
     /// # Errors
-    /// If neither the folder nor the copies have the run's files.
-    pub fn decide(&self) -> Result<(Source, Option<Doubt>), Refusal> {
+    /// If the name has a number, and the files may not be as the run has seen them.
+    pub fn decide(&self, name: OtherRuns) -> Result<Doubt, Refusal> {
         let others = (!self.other_runs.is_empty()).then(|| self.other_runs.join(", "));
-        if self.written.is_empty() {
-            return match (others, self.policy) {
-                (Some(runs), OtherRuns::Refused) => Err(Refusal::OtherRun(runs)),
-                (Some(runs), OtherRuns::Accepted) => {
-                    Ok((Source::Folder, Some(Doubt::OtherRun(runs))))
-                }
-                (None, _) if self.has_later_files && self.is_summarized => {
-                    Err(Refusal::Overwritten)
-                }
-                (None, OtherRuns::Refused) if self.has_later_files => Err(Refusal::LaterWriter),
-                (None, OtherRuns::Accepted) if self.has_later_files => {
-                    Ok((Source::Folder, Some(Doubt::LaterWriter)))
-                }
-                (None, OtherRuns::Refused) if self.has_rival_files => Err(Refusal::RivalWriter),
-                (None, _) => Ok((Source::Folder, Some(Doubt::NotWritten))),
-            };
+        match (others, name) {
+            (Some(runs), OtherRuns::Refused) => Err(Refusal::OtherRun(runs)),
+            (Some(runs), OtherRuns::Accepted) => Ok(Doubt::OtherRun(runs)),
+            (None, OtherRuns::Refused) if self.has_later_files => Err(Refusal::LaterWriter),
+            (None, OtherRuns::Accepted) if self.has_later_files => Ok(Doubt::LaterWriter),
+            (None, OtherRuns::Refused) if self.has_rival_files => Err(Refusal::RivalWriter),
+            (None, _) => Ok(Doubt::NotWritten),
         }
-        if self.written.iter().all(|it| it.writer == Writer::Contested) {
-            return Err(Refusal::Contested);
-        }
-
-        let is_own = self.written.iter().all(|it| it.writer.is_own());
-        let writer = (!is_own).then_some(Doubt::UnknownWriter);
-        let has_later_run = self.has_later_files && others.is_some();
-        let is_kept = self.written.iter().all(|it| it.is_kept);
-        if is_kept && (has_later_run || !self.changed.is_empty()) {
-            return Ok((Source::Copies, writer.or(self.is_directory.then_some(Doubt::OnlyCopies))));
-        }
-        if self.changed.is_empty() {
-            let other = if self.is_directory { others.map(Doubt::OtherRunsFiles) } else { None };
-            let later = self.has_later_files.then_some(Doubt::LaterFiles);
-            return Ok((Source::Folder, other.or(writer).or(later)));
-        }
-
-        if self.is_mostly_intact() {
-            Ok((Source::Folder, Some(Doubt::Changed)))
-        } else {
-            Err(Refusal::Overwritten)
-        }
-    }
-
-    /// Like [`Self::decide`], for a mount or a service. `name` is the policy of the run's name.
-    ///
-    /// The copies lack the other files of a directory, such as its raw data. So a plain name gives
-    /// the folder as long as that has most of the run's bytes.
-    ///
-    /// # Errors
-    /// As [`Self::decide`].
-    pub fn decide_for_mount(&self, name: OtherRuns) -> Result<(Source, Option<Doubt>), Refusal> {
-        let is_plain = name == OtherRuns::Accepted;
-        match self.decide() {
-            Ok((Source::Copies, _)) if is_plain && self.is_mostly_intact() => {
-                let others = Doubt::OtherRunsFiles(self.other_runs.join(", "));
-                let is_by_runs = !self.other_runs.is_empty();
-                Ok((Source::Folder, Some(if is_by_runs { others } else { Doubt::PartlyChanged })))
-            }
-            Ok((Source::Copies, doubt)) => Ok((Source::Copies, doubt.or(Some(Doubt::Copied)))),
-            Err(_) if is_plain && self.written.is_empty() => {
-                Ok((Source::Folder, Some(Doubt::LaterWriter)))
-            }
-            decided => decided,
-        }
-    }
-
-    /// Whether the folder has more of the run's bytes than were replaced. The user may have deleted
-    /// old checkpoints, or a log may have grown.
-    fn is_mostly_intact(&self) -> bool {
-        let bytes = |outputs: &[&Output]| outputs.iter().map(|it| it.size).sum::<u64>();
-        self.changed.is_empty()
-            || bytes(&self.written) - bytes(&self.changed) > bytes(&self.replaced)
     }
 }
 
@@ -592,54 +551,17 @@ mod tests {
         }
     }
 
-    fn model_and_log(is_kept: bool) -> [Output; 2] {
-        [100, 1].map(|size| Output {
-            path: size.to_string(),
-            files: None,
-            link: None,
-            size,
-            modified_ns: 1,
-            writer: Writer::Observed,
-            is_kept,
-        })
-    }
-
     #[test]
-    fn a_directory_without_copies_is_read_while_most_of_it_is_intact() {
-        let [model, log] = model_and_log(false);
-        let decide = |changed, replaced, other_run: Option<&str>| {
-            let other_runs = Vec::from_iter(other_run.map(str::to_owned));
-            let written = vec![&model, &log];
-            let rest = Finding { is_directory: true, ..Finding::default() };
-            Finding { written, changed, replaced, other_runs, ..rest }.decide()
+    fn a_file_counts_as_closed_only_if_each_of_its_openings_has_ended() {
+        let closed = |records: &str| {
+            let journal = Journal::parse(format!("start  /\0{records}\0").as_bytes());
+            journal.closed("/d/m".as_ref()).map(|it| (it.modified_ns, it.end.clone()))
         };
-        let folder = |doubt| Ok((Source::Folder, doubt));
-        assert_eq!(decide(vec![], vec![], None), folder(None));
-        assert_eq!(
-            decide(vec![], vec![], Some("a")),
-            folder(Some(Doubt::OtherRunsFiles("a".into())))
-        );
-        assert_eq!(decide(vec![&log], vec![&log], None), folder(Some(Doubt::Changed)));
-        assert_eq!(decide(vec![&model], vec![], None), folder(Some(Doubt::Changed)));
-        assert_eq!(decide(vec![&model], vec![&model], None), Err(Refusal::Overwritten));
-    }
-
-    #[test]
-    fn a_mount_with_a_plain_name_keeps_a_directory_that_is_mostly_intact() {
-        let [model, log] = model_and_log(true);
-        for (changed, name, expected) in [
-            (&log, OtherRuns::Accepted, (Source::Folder, Some(Doubt::PartlyChanged))),
-            (&log, OtherRuns::Refused, (Source::Copies, Some(Doubt::OnlyCopies))),
-            (&model, OtherRuns::Accepted, (Source::Copies, Some(Doubt::OnlyCopies))),
-        ] {
-            let finding = Finding {
-                written: vec![&model, &log],
-                changed: vec![changed],
-                replaced: vec![changed],
-                is_directory: true,
-                ..Finding::default()
-            };
-            assert_eq!(finding.decide_for_mount(name), Ok(expected));
+        let once = "write 1 /d/m\0close 2,1,ab /d/m";
+        assert_eq!(closed(once), Some((2, vec![0xab])));
+        assert_eq!(closed(&format!("write 1 /d/m\0{once}\0close 1,1,cd /d/m")), closed(once));
+        for later in ["write 3 /d/m", "append 3 /d/m", "reopen  /d/m", "write 3 /d"] {
+            assert_eq!(closed(&format!("{once}\0{later}")), None, "{later}");
         }
     }
 

@@ -84,7 +84,7 @@ impl State {
         if self.may_start_over(job) {
             let resumed = self.status(job.id).and_then(|status| status.started);
             let is_resumed = resumed.is_some_and(|resumed| resumed > earlier.latest);
-            let is_required = !is_resumed && !job.asks_for_restarts();
+            let is_required = !is_resumed;
             // `muster resume` after a suspension does not say that the program can continue.
             let is_resumed = is_resumed && job.was_submitted_to_resume();
             let order = SetAside { since: earlier.first, is_required, is_resumed };

@@ -4,6 +4,7 @@ mod links;
 mod one_list;
 mod outside;
 mod readers;
+mod saved_versions;
 
 use std::fs;
 
@@ -321,25 +322,9 @@ fn the_data_directory_of_a_daemon_is_neither_sent_nor_copied_before_a_restart() 
     assert_eq!(list().ok().stdout, "[worker-0] ./other\n[worker-0] ./other/rows.csv\n");
 
     muster(&project, "run --no-install -- sh train.sh").ok();
-    let saved = muster(&project, "run --no-install -- find .muster-saved").ok().stdout;
-    assert!(saved.contains("/model") && !saved.contains("other"), "{saved}");
-}
-
-#[test]
-fn the_files_that_a_manifest_destroys_are_given_back() {
-    let project = Project::new("train.py", "mine");
-    fs::create_dir(project.folder.join("data")).unwrap();
-    project.write("data/rows.csv", "rows");
-    project.write("notes.txt", "notes");
-    let script = "rm -r data; mkdir data; echo theirs > train.py; cat notes.txt";
-    let path = Job::shell("clear", 0, script).write(&project.folder);
-    muster(&project, &format!("run {}", path.display())).ok();
-
-    let saved = fs::read_dir(project.folder.join(".muster-replaced")).unwrap().flatten();
-    let saved = saved.map(|entry| entry.path()).find(|path| path.is_dir()).unwrap();
-    let read = |path| fs::read_to_string(saved.join(path)).ok();
-    let expected = [Some("mine".to_owned()), Some("rows".to_owned()), None];
-    assert_eq!(["train.py", "data/rows.csv", "notes.txt"].map(read), expected);
+    muster(&project, "cp train:.muster-saved/before-2 ../saved").ok();
+    let saved = fs::read_dir(project.folder.join("../saved")).unwrap();
+    assert_eq!(Vec::from_iter(saved.map(|entry| entry.unwrap().file_name())), ["model"]);
 }
 
 #[test]
@@ -352,7 +337,7 @@ fn a_run_keeps_what_a_worker_writes_after_the_master_has_ended() {
     let manifest = Job::shell("shards", 1, script).write(project.instance.data());
     let manifest = fs::read_to_string(manifest).unwrap();
     project.write("job.json", &manifest);
-    muster(&project, "run --detach job.json").ok();
+    muster(&project, "run --detach --workspace shared job.json").ok();
     until("only the Worker is left", || {
         project.instance.job("shards").filter(|job| job["gangPhase"] == "Draining")
     });
@@ -379,7 +364,7 @@ fn a_run_keeps_its_models_although_another_one_replaces_them_while_its_worker_go
         echo early >log.txt; until [ -e .go ]; do sleep 0.05; done; echo late >>log.txt";
     let manifest = Job::shell("first", 1, script).write(project.instance.data());
     project.write("job.json", &fs::read_to_string(manifest).unwrap());
-    muster(&project, "run --detach job.json").ok();
+    muster(&project, "run --detach --workspace shared job.json").ok();
     until("only the Worker is left", || {
         project.instance.job("first").filter(|job| job["gangPhase"] == "Draining")
     });

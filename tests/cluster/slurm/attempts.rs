@@ -179,7 +179,7 @@ fn a_killed_rank_or_coordinator_restarts_inside_the_allocation() {
     let output = finish(&site, &job);
     assert_eq!(output.matches("this is count@").count(), 1, "{output}");
     assert!(!output.contains("slurm-1.out"), "{output}");
-    assert_eq!(site.sh("find .muster-saved -name 'slurm-*'").ok().stdout, "");
+    assert_eq!(site.sh("find . -path '*/.muster-saved/*' -name 'slurm-*'").ok().stdout, "");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::run;
 
 #[test]
 #[ignore = "verify: needs root"]
-fn a_script_with_its_own_checkpoint_resumes_with_restart_arguments_or_has_it_set_aside() {
+fn a_script_with_its_own_checkpoint_resumes_with_restart_arguments_or_has_it_saved() {
     let Some(cluster) = TeamCluster::up() else { return };
     cluster.write("train.py", include_str!("own_checkpoint.py"));
 
@@ -31,7 +31,7 @@ fn a_script_with_its_own_checkpoint_resumes_with_restart_arguments_or_has_it_set
 
 #[test]
 #[ignore = "verify: needs root"]
-fn a_restart_whose_files_cannot_be_set_aside_waits_for_the_owner() {
+fn a_restart_whose_files_cannot_be_saved_waits_for_the_owner() {
     let Some(cluster) = TeamCluster::up() else { return };
     // The sparse file is larger than any disk's free space.
     let script = "[ -e ckpt ] && exec echo \"found $(cat ckpt)\"; \

@@ -9,6 +9,7 @@
 //!                                 a replica's output; stays when the replica is removed
 //! logs/<job uid>/outputs.json     what a run in place has written in the user's folder
 //! logs/<job uid>/kept/            copies of those files
+//! logs/<job uid>/.muster-saved/   their versions from before restarts
 //! in-place/                       by folder: the digests of its sources, and who has written what
 //! folders/<job uid>/copy/<name>/  the folder that was sent for a job; stays as long as its logs
 //! folders/<job uid>/*.json        the job's starts on this node, and the files of its last merge

@@ -21,7 +21,7 @@ use crate::rights::{self, ReplicaAccount};
 use crate::shared::{Config, Key, Replicas, Shared};
 use crate::{Found, MovedOutputs, Sources, StoppedRun, Watch, WorkingFolder};
 use crate::{
-    bases, downloads, folder, inputs, merge, orphans, sent_matches, set_aside, trial_folder,
+    bases, downloads, folder, inputs, merge, orphans, restart, sent_matches, trial_folder,
 };
 
 const LOG_CLEANER: TaskKind =
@@ -51,6 +51,7 @@ impl Files {
             locks: Default::default(),
             bases: Default::default(),
             observed_runs: Default::default(),
+            saved_workspaces: Default::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -109,7 +110,7 @@ impl Files {
 
         foreign_weights::refuse(&self.shared, &spec, owner).await?;
         folder::reopen(&self.shared, &spec).await?;
-        let spec = set_aside::protect_files(&self.shared, key, spec, owner).await?;
+        let spec = restart::save_files(&self.shared, key, spec, chosen).await?;
         let submitted = spec.submit_dir.clone();
         let mut spec = folder::materialize(&self.shared, key, spec, owner, order.is_some()).await?;
         if let Some(order) = &order {
@@ -221,7 +222,8 @@ impl Files {
 
     /// Deletes the files and the logs of a job in the background. Its uid must be a safe file name.
     pub fn remove_job(&self, job: &Uid) {
-        let Shared { config, data, tasks, .. } = &*self.shared;
+        let Shared { config, data, tasks, saved_workspaces, .. } = &*self.shared;
+        saved_workspaces.forget(job);
         let _ = fs::remove_file(data.account_of(job));
         // Remove the logs last, so that the next agent repeats an interrupted removal.
         let folders = [data.folder_of(job), data.claim_merges_of(job), data.logs_of(job)];

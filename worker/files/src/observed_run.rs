@@ -3,6 +3,7 @@
 //!
 //! The user's files, and those in the job's directories, are opened with the job's rights.
 
+mod at_risk;
 mod code;
 mod copies;
 pub(crate) mod foreign_weights;
@@ -10,11 +11,12 @@ mod inputs;
 mod ledger;
 mod list;
 mod locating;
-mod originals;
 mod outputs;
+mod own_files;
 mod places;
 mod searching;
 mod siblings;
+mod unsaved;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -33,8 +35,8 @@ use muster_shim::record::{self, EXIT_FILE, JOURNAL_FILE, Launch, OPENED_DIR, TRA
 use parking_lot::Mutex;
 use tracing::warn;
 
+pub(crate) use self::at_risk::versions_at_risk;
 use self::code::Sources;
-pub use self::copies::KEPT_DIR;
 use self::copies::{Copies, Copying, Failed};
 use self::ledger::Ledger;
 pub(crate) use self::locating::{Verdict, find_files, find_mounted, list_outputs};
@@ -42,7 +44,9 @@ use self::outputs::{Listed, names_of, not_kept_warning};
 use self::places::{Places, are_nested, folder_of, overlap};
 use self::siblings::{Listing, Siblings};
 pub(crate) use self::siblings::{begin_replica, end_replica};
+use self::unsaved::UnsavedRuns;
 use super::directory;
+use super::names::{decode, shown};
 use super::shared::{Key, Shared};
 
 /// A file system that hangs must not keep a replica from ending.
@@ -64,6 +68,7 @@ pub(crate) struct ObservedRuns {
     distant_writers: Mutex<VecDeque<(Uid, Rival)>>,
     copying: Copying,
     siblings: Siblings,
+    unsaved: UnsavedRuns,
 }
 
 /// One generation of a run.
@@ -72,6 +77,8 @@ struct Run {
     name: String,
     number: Option<RunNumber>,
     generation: Generation,
+    /// Its script or module.
+    program: Option<String>,
     places: Places,
     /// Whether its outputs are listed and copied. Otherwise only its times are recorded.
     is_observed: bool,
@@ -132,10 +139,8 @@ impl Watch {
             let sources = is_in_place.then(|| Sources::read(&shared, &run, &ledger));
             let sources = sources.flatten().map(Arc::new);
             let notices = run.access(|| {
-                if is_in_place
-                    && let Err(error) = originals::stage(&shared, &run, &launch.spec, &ledger)
-                {
-                    warn!(%error, "cannot copy the files that a manifest names");
+                if let Err(error) = foreign_weights::forbid(&shared, &run, &launch.spec, &ledger) {
+                    warn!(%error, "cannot keep a run from reading the weights of others");
                 }
                 [outputs::replaced_warning(&shared, &run, &ledger), ledger.warning_for(&run)]
             })?;
@@ -215,10 +220,11 @@ impl Watch {
             return None;
         };
 
-        let copied = copies.start();
+        let copied = copies.map(|copies| copies.start(Some(Arc::clone(&self.run))));
         let patience = if has_succeeded { COPY_PATIENCE } else { Duration::ZERO };
         let mut lacking = None;
         if outputs.iter().any(|output| output.is_kept)
+            && let Some(copied) = copied
             && let Ok(Ok(failed)) = tokio::time::timeout(patience, copied).await
         {
             let lacking = lacking.insert(BTreeSet::new());
@@ -284,7 +290,8 @@ struct Ended {
     outputs: Vec<Output>,
     /// For the user.
     notices: Vec<String>,
-    copies: Copies,
+    /// `None` if nothing can be copied yet.
+    copies: Option<Copies>,
 }
 
 /// How a replica was found when this agent started.
@@ -328,7 +335,7 @@ pub(crate) async fn end_unseen(
             for notice in notices {
                 warn!(job = run.name, notice);
             }
-            drop(copies.start());
+            drop(copies.map(|copies| copies.start(Some(Arc::clone(run)))));
             reports.extend(run.with_outputs(report, outputs, |_| false).map(|it| (*key, it)));
         }
         for (_, run) in runs {
@@ -349,7 +356,7 @@ impl Run {
     /// Waits for the copies of earlier runs, and registers the run. Returns `None` if this node
     /// does not have its folder. Blocks.
     fn new(
-        shared: &Shared,
+        shared: &Arc<Shared>,
         launch: &Launch,
         found: Option<Found>,
     ) -> io::Result<Option<Arc<Self>>> {
@@ -371,7 +378,11 @@ impl Run {
 
         let runs = &shared.observed_runs;
         if !is_adopted {
-            runs.copying.wait_for_others(&spec.job_uid, &places.all());
+            let all = places.all();
+            unsaved::retry(shared, |it| {
+                it.run.job == spec.job_uid || overlap(&it.run.places.all(), &all)
+            });
+            runs.copying.wait_for_others(&spec.job_uid, &all);
         }
 
         let replica = shared.data.replica(&directory::name(spec));
@@ -387,6 +398,7 @@ impl Run {
             name: spec.job.name.to_string(),
             number: spec.run,
             generation: spec.fence.generation,
+            program: foreign_weights::program_of(spec),
             places,
             is_observed: spec.observes_run(),
             overlaid,
@@ -418,7 +430,7 @@ impl Run {
 
     /// Reports the code, lists the outputs, and plans their copies. Blocks.
     fn end(
-        &self,
+        self: &Arc<Self>,
         shared: &Arc<Shared>,
         sources: Option<&Sources>,
         listing: Listing,
@@ -437,30 +449,29 @@ impl Run {
     /// Lists the outputs, and plans their copies. `trace` is `None` if this generation has not
     /// started. Blocks.
     fn list(
-        &self,
+        self: &Arc<Self>,
         shared: &Arc<Shared>,
         sources: Option<&Sources>,
         listing: Listing,
         trace: Option<&Rival>,
         report: RunReport,
     ) -> io::Result<Ended> {
-        let Listed { outputs, mut notices } = outputs::list(shared, self, trace, sources, listing)?;
-        let replaced = self.access(|| originals::give_back(shared, self, listing)).flatten();
-        notices.extend(replaced.unwrap_or_else(|error| {
-            Some(format!("the earlier versions of the files that it changed are lost: {error}"))
-        }));
+        let Listed { outputs, notices, is_unstored } =
+            outputs::list(shared, self, trace, sources, &report.observation, listing)?;
 
-        let is_distant = |it: &Output| !self.places.contains(&self.places.folder.join(&it.path));
+        let is_distant =
+            |it: &Output| !self.places.contains(&self.places.folder.join(decode(&it.path)));
         if let Some(trace) = trace
             && outputs.iter().any(is_distant)
         {
             let mut writers = shared.observed_runs.distant_writers.lock();
+            writers.retain(|(job, known)| *job != self.job || known.started_ns != trace.started_ns);
             writers.push_back((self.job.clone(), trace.clone()));
             if writers.len() > MAX_DISTANT_WRITERS {
                 writers.pop_front();
             }
         }
-        let copies = copies::prepare(shared, self, &outputs, listing);
+        let copies = (!is_unstored).then(|| copies::prepare(shared, self, &outputs, listing));
         Ok(Ended { report, outputs, notices, copies })
     }
 
@@ -483,6 +494,8 @@ impl Run {
         }
         for output in &mut outputs {
             output.is_kept &= is_durable(output);
+            output.path = shown(&output.path);
+            output.link = output.link.as_deref().map(shown);
         }
         report.observation.outputs = Some(summarize(outputs, MAX_LISTED));
         Some(report)

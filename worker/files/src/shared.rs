@@ -12,6 +12,7 @@ use crate::bases::Bases;
 use crate::directory::DataDirectory;
 use crate::locks::WorkLocks;
 use crate::observed_run::ObservedRuns;
+use crate::restart::SavedWorkspaces;
 
 /// One replica in one generation.
 pub type Key = (ReplicaId, Fence);
@@ -29,9 +30,6 @@ pub struct Config {
 /// The replicas of a node, as its runtime knows them.
 #[tonic::async_trait]
 pub trait Replicas: Send + Sync + 'static {
-    /// Whether a replica exists and has not ended.
-    fn is_live(&self, key: Key) -> bool;
-
     /// Returns the directories of all replicas that have not ended.
     fn directories(&self) -> Vec<(Key, PathBuf)>;
 
@@ -54,6 +52,7 @@ pub(crate) struct Shared {
     pub(crate) locks: WorkLocks,
     pub(crate) bases: Bases,
     pub(crate) observed_runs: ObservedRuns,
+    pub(crate) saved_workspaces: SavedWorkspaces,
 }
 
 impl std::fmt::Debug for Shared {

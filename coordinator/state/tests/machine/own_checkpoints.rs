@@ -162,7 +162,7 @@ fn only_an_index_that_has_run_before_gets_restart_arguments() {
 
 #[test]
 fn files_must_be_set_aside_unless_somebody_asked_for_the_start() {
-    for (annotations, is_required) in [(&[COMMAND_LINE][..], true), (&[], false)] {
+    for annotations in [&[COMMAND_LINE][..], &[]] {
         let (mut world, id) = submit(&single(), annotations);
         assert_eq!(start(&mut world, id), Start::default());
         let since = world.now;
@@ -170,7 +170,7 @@ fn files_must_be_set_aside_unless_somebody_asked_for_the_start() {
         world.advance(Millis(5000));
         world.end(id, ExitStatus::Signal(9));
         assert!(restart_message(&world, id.job).contains("Muster knows no checkpoint"));
-        let order = SetAside { since, is_required, is_resumed: false };
+        let order = SetAside { since, is_required: true, is_resumed: false };
         assert_eq!(start(&mut world, id).set_aside, Some(order));
 
         suspend_and_resume(&mut world);

@@ -86,7 +86,10 @@ fn a_copy_of_a_linked_directory_names_the_run_of_a_leftover_file() {
         let options = format!("--name {name} {options}");
         run(&project, &options, "python3 save.py first out/log out/best.pt");
         run(&project, &options, "python3 save.py second out/log");
-        let copied = muster(&project, &format!("cp {name}@2:out ../{name}")).ok();
+        muster(&project, &format!("cp {name}@2:out ../{name}-own")).ok();
+        assert_eq!(read(&project, &format!("../{name}-own/log")).unwrap(), "second");
+        assert_eq!(read(&project, &format!("../{name}-own/best.pt")), None);
+        let copied = muster(&project, &format!("cp {name}:out ../{name}")).ok();
         let warning = format!("other runs: {name}@1 (out/best.pt)");
         assert!(copied.stderr.contains(&warning), "{copied:#?}");
         assert_eq!(fetch(&project, &format!("{name}@2:out/best.pt")), None);

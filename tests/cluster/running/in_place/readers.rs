@@ -132,28 +132,39 @@ fn readers_agree_on_the_job_of_a_manifest() {
 }
 
 #[test]
-fn the_unchanged_files_of_an_earlier_run_are_mounted_from_its_folder() {
+fn a_number_gives_only_the_own_files_and_a_plain_name_those_of_no_later_run() {
     let Some(project) = project_with_link() else { return };
     project.write("out/raw.csv", "raw");
     run(&project, "", "python3 save.py first out/first.pt");
     run(&project, "", "python3 save.py second second.pt");
 
-    let read = run(&project, "--volume job://save@1/out:/in", "cat /in/first.pt /in/raw.csv");
-    assert!(read.contains("firstraw"), "{read}");
+    let listed = |name: &str| {
+        let line = format!("run --rm --no-install --volume job://{name}/out:/in -- ls /in");
+        muster(&project, &line).ok().stdout.replace("[worker-0] ", "")
+    };
+    assert_eq!(listed("save@1"), "first.pt\n");
+    run(&project, "", "python3 save.py third out/third.pt");
+    run(&project, "--name later", "python3 save.py later out/later.pt");
+    assert_eq!(listed("save"), "first.pt\nraw.csv\nthird.pt\n");
     assert_eq!(mounted(&project, "job://save@1/second.pt"), None);
 }
 
 #[test]
-fn a_plain_name_keeps_a_directory_in_which_a_small_file_was_edited() {
+fn every_command_gives_the_same_version_of_a_file_that_was_edited() {
     let Some(project) = project_with_link() else { return };
     project.write("fit.sh", "echo many weights > out/model; printf 1 > out/config");
     run(&project, "", "sh fit.sh");
     project.write("out/config", "22");
+    project.write("out/README", "added");
 
-    let plain = run(&project, "--name plain --volume job://fit/out:/in", "cat /in/config");
-    assert!(plain.contains("] 22\n") && plain.contains("is used as it is now"), "{plain}");
-    let exact = run(&project, "--name exact --volume job://fit@1/out:/in", "cat /in/config");
-    assert!(exact.contains("] 1\n"), "{exact}");
+    for (name, added) in [("fit", Some("added")), ("fit@1", None)] {
+        let mounted =
+            run(&project, &format!("--rm --volume job://{name}/out:/in"), "cat /in/config");
+        assert!(mounted.contains("] 1\n") && mounted.contains("own copy is used"), "{mounted}");
+        muster(&project, &format!("cp {name}:out ../{name}")).ok();
+        assert_eq!(read(&project, &format!("../{name}/config")).unwrap(), "1");
+        assert_eq!(read(&project, &format!("../{name}/README")).as_deref(), added);
+    }
 }
 
 #[test]

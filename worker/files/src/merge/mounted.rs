@@ -139,7 +139,7 @@ pub(super) async fn download(
     }
 
     if !downloaded.contested.is_empty() {
-        let names = crate::set_aside::some_names(&downloaded.contested);
+        let names = crate::names::some_names(&downloaded.contested);
         warnings.push(format!(
             "several nodes have different versions of {names}, and the first rank's is mounted"
         ));

@@ -19,7 +19,7 @@ use super::peers::RemoteCopy;
 use super::versions::{self, Change, Choices, Kind, PerNodePaths, Versions};
 use super::written_claims::{self, ClaimDirectory, Installed};
 use super::{Error, Merge};
-use crate::set_aside::{namespace_option, some_names};
+use crate::names::{namespace_option, some_names};
 
 /// Keeps a request below the limit of a message, even with the longest paths.
 const MAX_PATHS_PER_REQUEST: usize = 500;

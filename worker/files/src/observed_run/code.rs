@@ -14,7 +14,7 @@ use tracing::{debug, warn};
 
 use super::ledger::{self, Ledger};
 use super::{Run, Shared, inputs};
-use crate::set_aside::some_names;
+use crate::names::some_names;
 
 const MAX_SOURCE_BYTES: u64 = 1_000_000;
 

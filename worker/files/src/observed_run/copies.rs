@@ -1,20 +1,16 @@
 //! Copies the outputs of a run, so that later runs can overwrite the originals.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, File};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fs, io};
 
-use muster_disk::{Durability, FileSystem, Touch as _, is_stored_time, write_atomic_private};
-use muster_folders::outputs::{modification_time, with_path};
+use muster_disk::{Durability, write_atomic_private};
 use muster_model::observation::{Output, Writer};
 use muster_model::{Generation, Uid};
-use muster_privileges::{Confinement, access_files, untrusted};
+use muster_privileges::{Confinement, access_files};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
@@ -22,17 +18,17 @@ use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::ledger::Ledger;
-use super::outputs::{RECORD_FILE, is_version};
+use super::outputs::RECORD_FILE;
 use super::places::{Places, overlap};
 use super::{Listing, Run, Shared};
 use crate::directory::DataDirectory;
+use crate::names::decode;
+use crate::saved::budget::{self, Purpose};
+use crate::saved::{self, KEPT_DIR, Staging, Version};
 
-/// In the directory of the job's logs, with which the copies are moved and deleted.
-pub const KEPT_DIR: &str = "kept";
+/// The next run in the folder waits for the copies.
 const MAX_BYTES_OF_RUN: u64 = 4_000_000_000;
-/// The copies of all runs take at most one in this many of the bytes that are free without them.
-const SHARE_OF_DISK: u64 = 4;
-pub(super) const LIMITS: &str = "the limits are 4 GB and 2,500 files for a run, and a quarter of \
+pub(super) const LIMITS: &str = "the limits are 4 GB and 100,000 files for a run, and a quarter of \
     the node's free space for all runs; `muster disk prune --outputs` deletes earlier runs";
 
 /// A stopping agent finishes the copies, because the originals may not last.
@@ -95,14 +91,12 @@ pub(super) fn choose(
     }
     wanted.sort_by_cached_key(|it| (places.is_outside(&it.path), Reverse(it.modified_ns)));
 
-    let others = bytes_of_others(data, &run.job)?;
-    // The copies of earlier generations are taken over or replaced.
-    let own: u64 = wanted.iter().filter(|it| it.is_kept).map(|it| it.size).sum();
-    let free = FileSystem::of(data.path())?.available + own;
-    let limit = ((free + others) / SHARE_OF_DISK).saturating_sub(others).min(MAX_BYTES_OF_RUN);
-    let mut bytes = 0;
+    // A copy from an earlier generation may be the only one, and needs no new space.
+    let mut bytes: u64 = wanted.iter().filter(|it| it.is_kept).map(|it| it.size).sum();
+    budget::record(data, &run.job, Purpose::EndOfRun, bytes)?;
+    let limit = (bytes + budget::room(data, Purpose::EndOfRun)?).min(MAX_BYTES_OF_RUN);
     let mut not_kept = Vec::new();
-    for output in wanted {
+    for output in wanted.into_iter().filter(|it| !it.is_kept || it.files.is_some()) {
         output.is_kept = output.files.is_none() && bytes + output.size <= limit;
         if output.is_kept {
             bytes += output.size;
@@ -110,30 +104,8 @@ pub(super) fn choose(
             not_kept.push(output.clone());
         }
     }
-    File::create(sizes(data).join(format!("{}.{bytes}", run.job)))?;
+    budget::record(data, &run.job, Purpose::EndOfRun, bytes)?;
     Ok(not_kept)
-}
-
-/// The directory with an empty file `UID.BYTES` for each run that has copies.
-fn sizes(data: &DataDirectory) -> PathBuf {
-    data.in_place().join("sizes")
-}
-
-/// Adds up the copies of other runs, and forgets those of this one and of deleted ones.
-fn bytes_of_others(data: &DataDirectory, own: &Uid) -> io::Result<u64> {
-    muster_disk::create_private_dir(&sizes(data))?;
-    let mut sum = 0;
-    for entry in muster_disk::entries(&sizes(data))? {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        match name.rsplit_once('.').map(|(job, bytes)| (job, bytes.parse::<u64>())) {
-            Some((job, Ok(bytes))) if job != own.0 && data.logs().join(job).exists() => {
-                sum += bytes
-            }
-            // Another run may be removing it too.
-            _ => drop(fs::remove_file(entry.path())),
-        }
-    }
-    Ok(sum)
 }
 
 /// What is to be copied. It is stored until that is done, so that the next agent can continue.
@@ -163,7 +135,7 @@ pub(super) struct Copies {
 /// The outputs that were to be copied and have no copy, and the first reason.
 pub(super) struct Failed {
     pub(super) outputs: Vec<Output>,
-    pub(super) error: io::Error,
+    pub(super) error: saved::Error,
 }
 
 /// Stores the plan to copy the outputs that [`choose`] has marked. Blocks.
@@ -208,7 +180,7 @@ pub(super) fn resume(shared: &Arc<Shared>) -> io::Result<()> {
     }
     unfinished.sort_by_key(|plan| (plan.generation, plan.is_second));
     for plan in unfinished {
-        drop(Copies::new(shared, plan).start());
+        drop(Copies::new(shared, plan).start(None));
     }
     Ok(())
 }
@@ -244,12 +216,18 @@ impl Copies {
         Self { shared: Arc::clone(shared), plan, ticket }
     }
 
-    /// Returns a channel that gets the result once the copies are durable.
-    pub(super) fn start(self) -> oneshot::Receiver<Option<Failed>> {
+    /// Returns a channel that gets the result once the copies are durable. If some fail, they are
+    /// tried again before the next start in the places of `run`.
+    pub(super) fn start(self, run: Option<Arc<Run>>) -> oneshot::Receiver<Option<Failed>> {
         let (sender, finished) = oneshot::channel();
         let shared = Arc::clone(&self.shared);
         let copying = tokio::task::spawn_blocking(move || {
             let failed = self.make();
+            if let Some(run) = run
+                && failed.as_ref().is_some_and(|it| matches!(it.error, saved::Error::Io(_)))
+            {
+                self.shared.observed_runs.unsaved.add(&run, None);
+            }
             drop(self);
             drop(sender.send(failed));
         });
@@ -264,7 +242,8 @@ impl Copies {
         copying.wait_for(|pending| pending.job == *job && pending.ticket < self.ticket);
 
         let logs = data.logs_of(job);
-        let result = access_files(rights.as_ref(), || self.write(&logs)).flatten();
+        let result =
+            access_files(rights.as_ref(), || self.write(&logs)).map_err(saved::Error::Io).flatten();
         // Only a plan with outputs is stored.
         let _ = fs::remove_file(self.plan.file(data));
         let error = result.err()?;
@@ -285,30 +264,21 @@ impl Copies {
 
     /// Replaces the copies of earlier generations, and continues after an error. Only durable files
     /// get into the directory that readers see.
-    fn write(&self, logs: &Path) -> io::Result<()> {
-        let kept = logs.join(KEPT_DIR);
+    fn write(&self, logs: &Path) -> Result<(), saved::Error> {
+        let kept = [logs.join(KEPT_DIR)];
         if self.plan.outputs.is_empty() {
-            return muster_disk::remove_tree(&kept);
+            return Ok(muster_disk::remove_tree(&kept[0])?);
         }
-        // This fails if the job has been deleted.
-        let staging = logs.join(format!("{KEPT_DIR}-{}", self.plan.generation));
-        if !staging.is_dir() {
-            DirBuilder::new().mode(0o700).create(&staging)?;
+        let directory = logs.join(format!("{KEPT_DIR}-{}", self.plan.generation));
+        // After a power cut, a copy that was never synced may have its size and lack its content.
+        if self.plan.boot.is_none() || self.plan.boot != boot() {
+            muster_disk::remove_tree(&directory)?;
         }
 
+        let mut staging = Staging::open(directory, &kept)?;
         let mut result = Ok(());
-        let mut paths = BTreeSet::new();
         for output in &self.plan.outputs {
-            fs::metadata(&staging)?;
-            let place = Output::place_of(output.path.as_ref());
-            match self.stage(output, &staging.join(&place), &kept.join(&place)) {
-                // A link cannot be opened, and is durable with its directory.
-                Ok(()) => {
-                    let entries = place.ancestors().skip(usize::from(output.link.is_some()));
-                    paths.extend(entries.map(|path| staging.join(path)));
-                }
-                failed => result = result.and(failed),
-            }
+            result = result.and(staging.add(&version_of(&self.plan.folder, output)));
         }
         if result.is_ok() {
             // The next run need not wait for the disk. After a failure, it waits for the ledger.
@@ -319,75 +289,30 @@ impl Copies {
             });
         }
 
-        let sync = |path: &Path| File::open(path)?.sync_all().map_err(with_path(path));
-        paths.insert(logs.join(RECORD_FILE));
-        if let Err(error) = paths.iter().rev().try_for_each(|path| sync(path)) {
-            return muster_disk::remove_tree(&staging).and(Err(error));
-        }
-        muster_disk::remove_tree(&kept)?;
-        fs::rename(staging, kept)?;
-        sync(logs).and(result)
+        saved::sync(&logs.join(RECORD_FILE))?;
+        staging.publish(&kept[0])?;
+        result
     }
+}
 
-    /// Puts one output at `target`, where an interrupted agent may have left all or part of it.
-    fn stage(&self, output: &Output, target: &Path, earlier: &Path) -> io::Result<()> {
-        let is_whole = |path: &Path| is_version(path, output.size, output.modified_ns);
-        let source = self.plan.folder.join(&output.path);
-        // After a power cut, a copy that was never synced may have its size and lack its content.
-        if is_whole(target) && self.plan.boot.is_some() && self.plan.boot == boot() {
-            return Ok(());
-        }
-        fs::create_dir_all(target.parent().unwrap_or(target))?;
-        if target.symlink_metadata().is_ok() {
-            fs::remove_file(target)?;
-        }
-        if let Some(text) = link_text(output) {
-            return symlink(text, target);
-        }
-        if is_whole(earlier) && fs::hard_link(earlier, target).is_ok() {
-            return Ok(());
-        }
-        copy(&source, target, output.size, output.modified_ns).map_err(with_path(&source))
-    }
+fn version_of(folder: &Path, output: &Output) -> Version {
+    let name = decode(&output.path);
+    let Output { size, modified_ns, .. } = *output;
+    let place = Output::place_of(&name);
+    Version { place, source: folder.join(name), size, modified_ns, link: link_text(output) }
 }
 
 /// Whether the directory of a run's copies has an output.
 pub(super) fn has_copy(kept: &Path, output: &Output) -> bool {
-    let copy = kept.join(Output::place_of(output.path.as_ref()));
-    match link_text(output) {
-        Some(text) => fs::read_link(copy).is_ok_and(|found| found == text),
-        None if output.files.is_some() => false,
-        None => fs::symlink_metadata(copy).is_ok_and(|found| {
-            found.is_file()
-                && found.len() == output.size
-                && is_stored_time(modification_time(&found), output.modified_ns)
-        }),
-    }
+    output.files.is_none() && version_of(kept, output).is_in(kept)
 }
 
 /// Returns what the copy of a link contains: the relative path to the copy of its target.
 fn link_text(output: &Output) -> Option<PathBuf> {
-    let target = Output::place_of(output.link.as_ref()?.as_ref());
-    let place = Output::place_of(output.path.as_ref());
+    let target = Output::place_of(&decode(output.link.as_ref()?));
+    let place = Output::place_of(&decode(&output.path));
     let directory = place.parent()?;
     let shared = directory.iter().zip(&target).take_while(|(a, b)| a == b).count();
     let up = directory.iter().skip(shared).map(|_| OsStr::new(".."));
     Some(up.chain(target.iter().skip(shared)).collect())
-}
-
-/// Copies one version of a file, or nothing. The kernel shares the blocks instead where the file
-/// system can.
-pub(super) fn copy(from: &Path, to: &Path, size: u64, modified_ns: i64) -> io::Result<()> {
-    let source = untrusted::open(from)?;
-    let mode = source.metadata()?.mode() & 0o777;
-    let mut target = File::options().write(true).create_new(true).mode(mode).open(to)?;
-    let mut write = || {
-        io::copy(&mut io::Read::take(&source, size), &mut target)?;
-        let after = source.metadata()?;
-        if after.len() != size || modification_time(&after) != modified_ns {
-            return Err(io::Error::other("it has changed"));
-        }
-        target.touch(after.modified()?)
-    };
-    write().inspect_err(|_| drop(fs::remove_file(to)))
 }

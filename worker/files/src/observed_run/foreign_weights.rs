@@ -2,27 +2,36 @@
 //!
 //! Runs often share a file that no restart reads, such as an exported model. So a start is refused
 //! only if its arguments select the other run's file, or if the job has no other weights. In all
-//! other cases, the observation of the run warns about the overwritten files.
+//! other cases the program starts, and its observer ends it if Python opens such a file.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
-use muster_model::observation::{Output, Writer};
+use muster_model::observation::{Input, Output, Writer};
 use muster_model::{LaunchSpec, RestartArguments, SetAside, Uid, matches_name};
 use muster_privileges::{Account, Confinement, access_files};
 use muster_shim::Failure;
 
 use super::ledger::Ledger;
 use super::outputs::{Record, names_of};
-use super::places::folder_of;
-use super::{SCAN_TIMEOUT, Shared, in_background};
+use super::places::{folder_of, resolve};
+use super::{Run, SCAN_TIMEOUT, Shared, in_background};
 use crate::merge::written_claims::is_log;
+use crate::names::{decode, encode, shown};
 use crate::rights;
 
 const WEIGHT_EXTENSIONS: [&str; 8] =
     [".safetensors", ".bin", ".pt", ".pth", ".pth.tar", ".ckpt", ".keras", ".h5"];
+
+/// In the directory `opened`. It has a message in a file `SIZE-MODIFIED` for each version that the
+/// program must not read.
+const FORBIDDEN_DIR: &str = "forbidden";
+const MAX_FORBIDDEN: usize = 1000;
+/// A record with this many inputs may lack some.
+const MAX_KNOWN_INPUTS: usize = 50;
 
 /// Refuses to continue a run in place if another run has overwritten the weights that it needs.
 pub(crate) async fn refuse(
@@ -83,17 +92,15 @@ fn find(
     let ledger = Ledger::read(&shared.data, &folder)?;
     access_files(rights, || {
         let Some(record) = Record::read(&shared.data.logs_of(job))? else { return Ok(None) };
-        let other_run = |path: &str| ledger.other_runs(job, &folder, path.as_ref()).pop();
+        let other_run = |path: &str| {
+            ledger.current_entry(&folder, &decode(path)).filter(|entry| entry.job != *job)
+        };
         let is_overwritten = |it: &&Output| holds_weights(it) && other_run(&it.path).is_some();
         let sources = sources(&record.outputs, &folder, arguments);
         let lost = lost_weights(&sources, |it| other_run(&it.path).is_none());
         Ok(lost.and_then(|Output { path, .. }| {
             let all = names_of(record.outputs.iter().filter(is_overwritten))?;
-            Some(Overwritten {
-                path: path.clone(),
-                run: other_run(path)?.entry.describe_run(),
-                all,
-            })
+            Some(Overwritten { path: shown(path), run: other_run(path)?.describe_run(), all })
         }))
     })?
 }
@@ -105,7 +112,7 @@ fn sources<'a>(
     arguments: Option<&RestartArguments>,
 ) -> Vec<&'a Output> {
     let with_time = |output: &'a Output| {
-        let modified = folder.join(&output.path).metadata().ok()?.modified().ok()?;
+        let modified = folder.join(decode(&output.path)).metadata().ok()?.modified().ok()?;
         Some((modified, output))
     };
     let mut dated = Vec::from_iter(outputs.iter().filter_map(with_time));
@@ -138,14 +145,100 @@ fn lost_weights<'a>(
     let (intact, overwritten): (Vec<_>, Vec<_>) =
         sources.iter().copied().partition(|it| is_intact(it));
     let newest = overwritten.into_iter().rfind(|it| holds_weights(it))?;
-    let has_replacement = intact.iter().any(|it| holds_weights(it) || it.size > newest.size / 2);
+    // Weights in one directory may be the shards of one model.
+    let directory = Path::new(&newest.path).parent();
+    let has_replacement = intact.iter().any(|it| {
+        if holds_weights(it) {
+            Path::new(&it.path).parent() != directory
+        } else {
+            it.size > newest.size / 2
+        }
+    });
     (!has_replacement).then_some(newest)
 }
 
 fn holds_weights(output: &Output) -> bool {
-    output.files.is_none()
-        && output.writer != Writer::Unknown
-        && WEIGHT_EXTENSIONS.iter().any(|extension| output.path.ends_with(extension))
+    output.files.is_none() && output.writer != Writer::Unknown && is_weights(output.path.as_ref())
+}
+
+pub(super) fn is_weights(path: &Path) -> bool {
+    let path = path.as_os_str().as_encoded_bytes();
+    WEIGHT_EXTENSIONS.iter().any(|extension| path.ends_with(extension.as_bytes()))
+}
+
+/// Returns the script or the module that a replica runs.
+pub(super) fn program_of(spec: &LaunchSpec) -> Option<String> {
+    let container = spec.role.pod.main_container();
+    let mut words = container.command.iter().chain(&container.args);
+    let word = words.find(|word| *word == "-m" || word.ends_with(".py") || word.ends_with(".sh"));
+    let program = if word.is_some_and(|word| word == "-m") { words.next() } else { word };
+    let program = program.or(container.command.first())?;
+    program.rsplit('/').next().map(str::to_owned)
+}
+
+/// Returns the directories from which a run has read weights, if all its inputs are known. Blocks.
+pub(super) fn loaded_from(
+    folder: &Path,
+    inputs: &BTreeMap<String, Input>,
+) -> Option<BTreeSet<String>> {
+    let weights = inputs.keys().map(Path::new).filter(|name| is_weights(name));
+    let directories =
+        weights.filter_map(|name| Some(encode(resolve(&folder.join(name)).parent()?)));
+    (inputs.len() < MAX_KNOWN_INPUTS).then(|| directories.collect())
+}
+
+/// Tells the observer of a later generation which weights of other runs it must not read.
+///
+/// Those are the files that have replaced the run's own, and the checkpoints of other runs of the
+/// same program, unless its command names them or its first generation has read their directory.
+/// Blocks, and runs with the job's rights.
+pub(super) fn forbid(
+    shared: &Shared,
+    run: &Run,
+    spec: &LaunchSpec,
+    ledger: &Ledger,
+) -> io::Result<()> {
+    let Some(record) = Record::read(&shared.data.logs_of(&run.job))? else { return Ok(()) };
+    let folder = &run.places.folder;
+    let own = BTreeSet::from_iter(record.outputs.iter().map(|output| decode(&output.path)));
+
+    let mut words = &spec.role.pod.main_container().args[..];
+    if let Ok(Some(added)) = spec.role.pod.options().restart_arguments() {
+        words = words.strip_suffix(added.words.as_slice()).unwrap_or(words);
+    }
+    let words = spec.role.pod.main_container().command.iter().chain(words);
+    let named = BTreeSet::from_iter(words.map(|word| resolve(&folder.join(value_of(word)))));
+
+    let mut forbidden = Vec::new();
+    for (name, entry) in ledger.files_of_others(&run.job).filter(|(name, _)| is_weights(name)) {
+        let file = resolve(&folder.join(&name));
+        let directory = encode(file.parent().unwrap_or(&file));
+        let is_checkpoint = entry.program.is_some()
+            && entry.program == run.program
+            && record.loaded_from.as_ref().is_some_and(|loaded| !loaded.contains(&directory))
+            && !named.contains(&file);
+        if (own.contains(&name) || is_checkpoint) && ledger.current_entry(folder, &name).is_some() {
+            forbidden.push((name, entry));
+        }
+    }
+    if forbidden.is_empty() || !run.opened.is_dir() {
+        return Ok(());
+    }
+
+    forbidden.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.modified_ns));
+    let directory = run.opened.join(FORBIDDEN_DIR);
+    fs::create_dir_all(&directory)?;
+    for (name, entry) in forbidden.into_iter().take(MAX_FORBIDDEN) {
+        let message = format!(
+            "muster: the program would continue from {}, which {} has written, so it is stopped. \
+             Give each run its own output folder, or move that file away and run `muster resume {}`",
+            name.display(),
+            entry.describe_run(),
+            run.name
+        );
+        fs::write(directory.join(format!("{}-{}", entry.size, entry.modified_ns)), message)?;
+    }
+    Ok(())
 }
 
 /// Whether an argument names a file, or has a pattern that matches it or one of its directories.
@@ -161,10 +254,11 @@ fn selects(arguments: &RestartArguments, folder: &Path, file: &Path) -> bool {
 
 /// Returns the words that may be paths.
 fn values(arguments: &RestartArguments) -> impl Iterator<Item = &str> {
-    let words = arguments.words.iter();
-    words
-        .map(|word| word.split_once('=').map_or(word.as_str(), |(_, value)| value))
-        .filter(|value| !value.is_empty())
+    arguments.words.iter().map(|word| value_of(word)).filter(|value| !value.is_empty())
+}
+
+fn value_of(word: &str) -> &str {
+    word.split_once('=').map_or(word, |(_, value)| value)
 }
 
 #[cfg(test)]
@@ -196,6 +290,7 @@ mod tests {
             ([("train.log", 20)], Some("--resume --log=train.log"), model),
             ([("state.pkl", 3000)], None, None),
             ([("adapter.pt", 20)], None, None),
+            ([("last/shard-2.pt", 1000)], None, model),
             ([("best.pt", 1000)], Some("--resume=last"), model),
             ([("last/state.pkl", 3000)], Some("--resume=last"), None),
             ([("last/state.pkl", 3000)], Some("--resume=last/model.pt"), model),

@@ -15,9 +15,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Run;
+use super::foreign_weights::is_weights;
 use super::outputs::{is_version, names_of};
 use super::places::resolve;
 use crate::directory::DataDirectory;
+use crate::names::{decode, encode, shown};
 
 /// Beyond this, the oldest files are forgotten.
 const MAX_ENTRIES: usize = 10_000;
@@ -33,7 +35,7 @@ static UPDATING: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Ledger {
-    /// By the names of outputs.
+    /// By the encoded names of outputs.
     entries: BTreeMap<PathBuf, Entry>,
     /// When the last run has ended.
     pub(super) last_end_ns: i64,
@@ -48,8 +50,11 @@ pub(super) struct Entry {
     /// Missing in old entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     number: Option<RunNumber>,
-    size: u64,
-    modified_ns: i64,
+    /// Its script or module. Missing in old entries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) program: Option<String>,
+    pub(super) size: u64,
+    pub(super) modified_ns: i64,
     pub(super) writer: Writer,
 }
 
@@ -73,6 +78,14 @@ pub(super) struct OtherRun<'a> {
     pub(super) paths: Vec<String>,
 }
 
+impl OtherRun<'_> {
+    /// Names the run in a message, with its files if those are in a directory.
+    pub(super) fn describe(&self, is_directory: bool) -> String {
+        let run = self.entry.describe_run();
+        if is_directory { format!("{run} ({})", self.paths.join(", ")) } else { run }
+    }
+}
+
 /// Returns the path of one of the agent's files about a folder.
 pub(super) fn file_of(data: &DataDirectory, folder: &Path, extension: &str) -> PathBuf {
     let name = Digest::of(folder.as_os_str().as_encoded_bytes()).digits();
@@ -89,22 +102,38 @@ impl Ledger {
 
     /// Returns the entry for the present version of a file, by its name or its absolute path.
     pub(super) fn current_entry(&self, folder: &Path, path: &Path) -> Option<&Entry> {
-        let entry = self.entries.get(path.strip_prefix(folder).unwrap_or(path))?;
+        let entry =
+            self.entries.get(Path::new(&encode(path.strip_prefix(folder).unwrap_or(path))))?;
         is_version(&folder.join(path), entry.size, entry.modified_ns).then_some(entry)
     }
 
-    /// Returns the other runs that have written the present version of a file at or below a name.
-    pub(super) fn other_runs(&self, job: &Uid, folder: &Path, name: &Path) -> Vec<OtherRun<'_>> {
-        let below = self.entries.range(name.to_owned()..).take_while(|it| it.0.starts_with(name));
+    /// Returns the files that other runs have written, by their names. Some may have changed since.
+    pub(super) fn files_of_others(&self, job: &Uid) -> impl Iterator<Item = (PathBuf, &Entry)> {
+        let entries = self.entries.iter().filter(move |(_, entry)| entry.job != *job);
+        entries.map(|(name, entry)| (decode(&name.to_string_lossy()), entry))
+    }
+
+    /// Returns the other runs that have written the present version of a file at or below a name,
+    /// up to a time.
+    pub(super) fn other_runs(
+        &self,
+        job: &Uid,
+        folder: &Path,
+        name: &Path,
+        until_ns: i64,
+    ) -> Vec<OtherRun<'_>> {
+        let name = PathBuf::from(encode(name));
+        let below = self.entries.range(name.clone()..).take_while(|it| it.0.starts_with(&name));
         let mut found: Vec<OtherRun<'_>> = Vec::new();
-        for (path, entry) in below.filter(|(_, entry)| entry.job != *job) {
+        for (path, entry) in below.filter(|(_, it)| it.job != *job && it.modified_ns <= until_ns) {
+            let path = path.to_string_lossy();
             let known = found.iter().position(|known| known.entry.job == entry.job);
             let has_room =
                 known.map_or(found.len() < MAX_OTHER_RUNS, |at| found[at].paths.len() < MAX_PATHS);
-            if !has_room || self.current_entry(folder, path).is_none() {
+            if !has_room || self.current_entry(folder, &decode(&path)).is_none() {
                 continue;
             }
-            let path = path.display().to_string();
+            let path = shown(&path);
             match known {
                 Some(at) => found[at].paths.push(path),
                 None => found.push(OtherRun { entry, paths: vec![path] }),
@@ -117,7 +146,7 @@ impl Ledger {
     pub(super) fn warning_for(&self, run: &Run) -> Option<String> {
         let (_, name, outputs) = self.not_kept.as_ref().filter(|(job, ..)| *job != run.job)?;
         let is_at_risk = |it: &&Output| {
-            let path = resolve(&run.places.folder.join(&it.path));
+            let path = resolve(&run.places.folder.join(decode(&it.path)));
             path.exists() && (run.places.contains(&path) || it.path.starts_with('/'))
         };
         let names = names_of(outputs.iter().filter(is_at_risk))?;
@@ -168,6 +197,7 @@ impl Ledger {
                 job: run.job.clone(),
                 name: run.name.clone(),
                 number: run.number,
+                program: run.program.clone(),
                 size,
                 modified_ns,
                 writer,
@@ -178,7 +208,11 @@ impl Ledger {
         let mut times: Vec<i64> = ledger.entries.values().map(|it| it.modified_ns).collect();
         times.sort_unstable();
         if let Some(oldest) = times.iter().nth_back(MAX_ENTRIES) {
-            ledger.entries.retain(|_, entry| entry.modified_ns > *oldest);
+            // A run that writes many small files must not push out the models of others.
+            let mut spared = 0..MAX_ENTRIES;
+            ledger.entries.retain(|name, entry| {
+                entry.modified_ns > *oldest || is_weights(name) && spared.next().is_some()
+            });
         }
         remove_expired(&data.in_place());
         ledger.write(data, &run.places.folder)

@@ -1,27 +1,32 @@
 //! Finds the files that a run has written in the user's folders, for every reader after its end.
+//!
+//! A reader gets the run's own version of each file that the run has written at the path. With a
+//! plain name, it also gets the other files there, except those that a later run has written.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::ops::Bound;
 use std::path::{Component, Path, PathBuf};
-use std::{fs, io};
+use std::sync::Arc;
 
 use muster_folders::is_project;
-use muster_folders::outputs::{RunFiles, modification_time};
+use muster_folders::outputs::{RESTART_COPIES, RunFiles};
 use muster_model::observation::{MAX_LISTED, OUTSIDE_FOLDER, OtherRuns, Output, Writer};
 use muster_models::RunSource;
-use muster_outputs::in_place::{
-    Custody, Doubt, Entry, FILE_CLOCK_LAG_NS, Finding, Refusal, Source, summarize_entries,
-};
+use muster_outputs::in_place::{Doubt, Entry, Refusal, Unwritten, summarize_entries};
 use muster_privileges::access_files;
 use muster_proto::v1 as wire;
 use serde::{Deserialize, Serialize};
 
 use super::Shared;
-use super::ledger::{Ledger, OtherRun};
+use super::ledger::OtherRun;
 use super::list::List;
 use super::outputs::names_of;
+use super::own_files::OwnFiles;
 use super::places::resolve;
-use super::searching::{MAX_SEARCHED, search};
 use crate::StoppedRun;
+use crate::names::{decode, shown, some_names};
+use crate::saved::KEPT_DIR;
 
 /// What the list of a run's outputs says about a path that a replica mounts.
 #[derive(Debug, Serialize, Deserialize)]
@@ -39,7 +44,9 @@ pub(crate) enum Verdict {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reader {
+    /// It can take a part of the files and then fail, and prefers copies, which cannot change.
     Download,
+    /// It prefers the folder, which needs no transfer.
     Mount,
 }
 
@@ -54,16 +61,16 @@ enum Error {
 
 /// See [`crate::Files::files_of_run`].
 pub(crate) fn find_files(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     run: &StoppedRun<'_>,
     path: Option<&Path>,
 ) -> io::Result<RunFiles> {
     let files = match path {
         Some(path) => find_path(shared, run, path, Reader::Download).map_err(io::Error::other)?,
         None => {
-            shared.observed_runs.copying.wait_for_job(run.job);
-            let list = List::read(shared, run)?;
-            access_files(run.folder.rights.as_ref(), || list.as_ref().map(List::all_files))?
+            let list = List::read_when_copied(shared, run)?;
+            let all = || list.as_ref().map(List::all_files).transpose();
+            access_files(run.folder.rights.as_ref(), all)??
         }
     };
     Ok(files.unwrap_or_default())
@@ -71,7 +78,7 @@ pub(crate) fn find_files(
 
 /// Decides where a replica gets a path of a run. Blocks.
 pub(crate) fn find_mounted(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     run: &StoppedRun<'_>,
     path: &Path,
 ) -> io::Result<Verdict> {
@@ -88,32 +95,43 @@ pub(crate) fn find_mounted(
 
 /// Returns `None` if the list does not decide about the path.
 fn find_path(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     run: &StoppedRun<'_>,
     path: &Path,
     reader: Reader,
 ) -> Result<Option<RunFiles>, Error> {
-    shared.observed_runs.copying.wait_for_job(run.job);
     let rights = run.folder.rights.as_ref();
-    let Some(list) = List::read(shared, run)? else {
+    let asked = path.strip_prefix(".").ok().filter(|rest| !rest.is_empty()).unwrap_or(path);
+    if asked.starts_with(RESTART_COPIES) && is_plain(asked) {
+        let saved = resolve(&shared.data.logs_of(run.job)).join(asked);
+        // The job can put links there.
+        let is_saved = || saved.exists() && resolve(&saved) == saved;
+        let is_in_workspace = || run.folder.sent.is_some() && run.folder.path.join(asked).exists();
+        if access_files(rights, || is_saved() && !is_in_workspace())? {
+            return Ok(Some(RunFiles { source: Some(saved), ..RunFiles::default() }));
+        }
+    }
+
+    let Some(list) = List::read_when_copied(shared, run)? else {
         // A drain may have moved the logs, which have the list, elsewhere than a private workspace.
         let is_needed = run.is_reported && !access_files(rights, || is_private(run, path))?;
         return if is_needed { Err(no_list().into()) } else { Ok(None) };
     };
     let Some(name) = access_files(rights, || list.name_of(path))? else { return Ok(None) };
-    let ledger = Ledger::read(&shared.data, &list.places.folder)?;
-    let asked = path.strip_prefix(".").ok().filter(|rest| !rest.is_empty()).unwrap_or(path);
-    access_files(rights, || list.locate(asked, &name, &ledger, reader))?.map(Some)
+    access_files(rights, || Request::new(&list, asked, &name, reader).locate())?.map(Some)
 }
 
 /// See [`crate::Files::outputs_of_run`].
-pub(crate) fn list_outputs(shared: &Shared, run: &StoppedRun<'_>) -> io::Result<Vec<Entry>> {
+pub(crate) fn list_outputs(shared: &Arc<Shared>, run: &StoppedRun<'_>) -> io::Result<Vec<Entry>> {
+    let list = List::read(shared, run)?;
     let is_copying = shared.observed_runs.copying.has_job(run.job);
-    let Some(list) = List::read(shared, run)? else {
-        let has_copies = shared.data.logs_of(run.job).join(super::copies::KEPT_DIR).try_exists()?;
+    let Some(list) = list else {
+        let logs = shared.data.logs_of(run.job);
+        let has_copies =
+            logs.join(KEPT_DIR).try_exists()? || logs.join(RESTART_COPIES).try_exists()?;
         return if has_copies || is_copying { Err(no_list()) } else { Ok(Vec::new()) };
     };
-    let entries = access_files(run.folder.rights.as_ref(), || list.entries(is_copying))?;
+    let entries = access_files(run.folder.rights.as_ref(), || list.entries(is_copying))??;
     Ok(summarize_entries(entries, MAX_LISTED))
 }
 
@@ -129,48 +147,27 @@ fn is_private(run: &StoppedRun<'_>, path: &Path) -> bool {
 }
 
 impl List<'_> {
-    /// Returns every file from where it is intact, and warns of the others.
-    fn all_files(&self) -> RunFiles {
-        let mut files = RunFiles::default();
-        let mut lost = Vec::new();
-        let mut summarized = Vec::new();
-        let mut doubtful = Vec::new();
-        for Entry { output, custody } in self.entries(false) {
-            let place = Output::place_of(output.path.as_ref());
-            if self.has_private_file(&place) {
-                continue;
-            }
-            // A copy cannot change during the transfer, but may lack what another replica added.
-            let is_last = self.record.has_one_replica || custody == Custody::OnlyCopy;
-            let is_copy = custody.has_copy() && (is_last || output.link.is_some());
-            let source =
-                if is_copy { self.copy(&output.path) } else { self.original(&output.path) };
-            if custody == Custody::Lost {
-                lost.push(output);
-            } else if output.files.is_some() {
-                summarized.push(output);
-            } else {
-                files.in_place.insert(place, source);
-                doubtful.extend((!output.writer.is_own()).then_some(output));
-            }
-        }
+    /// Returns every output that still exists, and names the others.
+    fn all_files(&self) -> io::Result<RunFiles> {
+        let mut own = self.own_files(None)?;
+        own.files.retain(|name, _| !self.has_private_file(&Output::place_of(name)));
+        own.lost.retain(|it| !self.has_private_file(&Output::place_of(&decode(&it.path))));
 
-        let warnings = [
-            names_of(&lost).map(|names| format!("{names} changed after the run, and has no copy")),
-            names_of(&summarized).map(|names| {
-                format!("the smaller files in {names} are too many to list; copy that by its path")
-            }),
-            names_of(&doubtful).map(|names| format!("{names} {}", Doubt::UnknownWriter)),
-        ];
-        files.header.warning = Vec::from_iter(warnings.into_iter().flatten()).join("; ");
-        files
+        let mut files = RunFiles::default();
+        let doubtful = own.files.values().map(|it| &it.output).filter(|it| !it.writer.is_own());
+        let warning = names_of(doubtful).map(|names| format!("{names} {}", Doubt::UnknownWriter));
+        files.header.warning = warning.unwrap_or_default();
+        files.header.lost = own.lost.iter().map(|output| shown(&output.path)).collect();
+        let sources = own.files.into_iter();
+        files.in_place = sources.map(|(name, it)| (Output::place_of(&name), it.source)).collect();
+        Ok(files)
     }
 
     /// Whether a private workspace has a file of its own at a path, which is then listed there.
     fn has_private_file(&self, place: &Path) -> bool {
         let workspace = &self.run.folder.path;
-        let found = workspace.join(place).canonicalize();
-        self.run.folder.sent.is_some() && found.is_ok_and(|it| it.starts_with(resolve(workspace)))
+        let is_inside = |path: PathBuf| path.starts_with(resolve(workspace));
+        self.run.folder.sent.is_some() && workspace.join(place).canonicalize().is_ok_and(is_inside)
     }
 
     /// Returns the name in the list for a path that was asked for. Returns `None` if the list does
@@ -200,184 +197,207 @@ impl List<'_> {
         };
         (is_plain(path) || self.has(&name)).then_some(name)
     }
+}
 
-    fn locate(
-        &self,
-        asked: &Path,
-        name: &Path,
-        ledger: &Ledger,
-        reader: Reader,
-    ) -> Result<RunFiles, Error> {
-        let live = self.original(name);
-        let workspace = &self.run.folder.path;
-        let is_reached = is_plain(asked) && resolve(&workspace.join(asked)) == resolve(&live);
-        // A directory outside the folder may be a home, of which only the outputs are wanted.
+/// A path that is asked of a run. Its methods block, and run with the job's rights.
+struct Request<'a> {
+    list: &'a List<'a>,
+    asked: &'a Path,
+    /// The name of the path in the list.
+    name: &'a Path,
+    /// Its absolute path in the user's folders.
+    live: PathBuf,
+    reader: Reader,
+    /// Whether the reader finds `live` by itself.
+    is_reached: bool,
+    /// Whether it is outside the folder. It may then be a home, of which only outputs are wanted.
+    is_outside: bool,
+    is_searchable: bool,
+}
+
+impl<'a> Request<'a> {
+    fn new(list: &'a List<'a>, asked: &'a Path, name: &'a Path, reader: Reader) -> Self {
+        let live = list.places.folder.join(name);
+        let found = resolve(&list.run.folder.path.join(asked));
+        let is_reached = is_plain(asked) && found == resolve(&live);
         let is_outside = name.is_absolute() && !is_reached;
-        let is_searched = !(is_outside && live.is_dir())
+        let is_searchable = !(is_outside && live.is_dir())
             || !asked.starts_with(OUTSIDE_FOLDER) && is_project(&live);
-        let has_later_files =
-            is_searched && !self.files_since(&live, self.record.ended_ns + 1)?.is_empty();
-        let written = self.written_at(name, &live)?;
-        let is_intact = |output: &Output| match output.files {
-            Some(_) => !has_later_files,
-            None => self.record.is_unlisted || self.is_intact(output),
-        };
-        let changed = Vec::from_iter(written.iter().filter(|it| !is_intact(it)));
-        let exists = |output: &&Output| self.original(&output.path).exists();
+        Self { list, asked, name, live, reader, is_reached, is_outside, is_searchable }
+    }
 
-        let is_whole_folder = name.as_os_str().is_empty();
-        let mut others = Vec::new();
-        if !is_whole_folder {
-            others = ledger.other_runs(self.run.job, &self.places.folder, name);
+    fn refuse(&self, refusal: Refusal) -> Error {
+        Error::Refused { path: self.asked.to_owned(), refusal }
+    }
+
+    fn has_files_since(&self, time_ns: i64) -> io::Result<bool> {
+        Ok(self.is_searchable && !self.list.files_since(&self.live, time_ns)?.is_empty())
+    }
+
+    /// Returns the other runs that have written present files here, up to a time.
+    fn other_runs(&self, until_ns: i64) -> Vec<OtherRun<'a>> {
+        let List { ledger, run, places, .. } = self.list;
+        if self.name.as_os_str().is_empty() {
+            return Vec::new();
         }
-        let is_directory = live.is_dir() || self.copy(name).is_dir();
-        let describe = |OtherRun { entry, paths }: &OtherRun<'_>| {
-            let run = entry.describe_run();
-            if is_directory { format!("{run} ({})", paths.join(", ")) } else { run }
-        };
-        let is_unwritten = written.is_empty() && live.exists();
-        let is_older = is_unwritten && is_searched && self.is_older_than_run(&live)?;
-        let has_rivals = self.record.has_rivals || self.run.has_unseen_rival;
-        let finding = Finding {
-            written: written.iter().collect(),
-            replaced: changed.iter().copied().filter(exists).collect(),
-            changed,
-            is_directory,
-            has_later_files,
-            other_runs: others.iter().map(describe).collect(),
-            has_rival_files: has_rivals && is_unwritten && !is_older,
-            policy: if is_whole_folder { OtherRuns::Accepted } else { self.run.other_runs },
-            is_summarized: self.record.outputs.len() > MAX_LISTED,
-        };
+        ledger.other_runs(run.job, &places.folder, self.name, until_ns)
+    }
 
-        let decided = match reader {
-            Reader::Download => finding.decide(),
-            Reader::Mount => finding.decide_for_mount(self.run.other_runs),
-        };
-        let (source, doubt) =
-            decided.map_err(|refusal| Error::Refused { path: asked.to_owned(), refusal })?;
-        let mut warnings = Vec::from_iter(doubt.map(|it| format!("{} {it}", asked.display())));
+    fn locate(&self) -> Result<RunFiles, Error> {
+        let list = self.list;
+        let own = list.own_files(Some(self.name))?;
+        if let Some(lost) = own.lost.iter().max_by_key(|output| output.size)
+            && (own.files.is_empty() || self.reader == Reader::Mount)
+        {
+            let is_contested = lost.writer == Writer::Contested;
+            let refusal = if is_contested { Refusal::Contested } else { Refusal::Overwritten };
+            let is_asked = decode(&lost.path) == self.name;
+            let path = if is_asked { self.asked.to_owned() } else { decode(&lost.path) };
+            return Err(Error::Refused { path, refusal });
+        }
+        if own.files.is_empty() {
+            return self.locate_unwritten();
+        }
+        if list.record.is_unlisted
+            && list.run.other_runs == OtherRuns::Refused
+            && self.has_files_since(list.record.ended_ns + 1)?
+        {
+            return Err(self.refuse(Refusal::LaterWriter));
+        }
+
         let mut files = RunFiles::default();
-        let largest = written.iter().max_by_key(|it| (it.size, it.modified_ns));
-        files.header.written_ns = largest.map_or(0, |it| it.modified_ns);
-        let mut unlisted = Vec::new();
-        if is_outside && is_searched && !written.is_empty() {
-            unlisted = self.unlisted_files(&live)?;
-        }
+        let outputs = own.files.values().map(|file| &file.output);
+        let largest = outputs.clone().max_by_key(|output| (output.size, output.modified_ns));
+        files.header.written_ns = largest.map_or(0, |output| output.modified_ns);
+        files.header.lost = own.lost.iter().map(|output| shown(&output.path)).collect();
 
-        let is_kept = !written.is_empty() && written.iter().all(|it| it.is_kept);
-        if source == Source::Copies || is_outside && is_kept {
-            let copy = self.copy(name);
-            if resolve(&copy) != copy {
-                return Err(io::Error::other("a link has replaced the run's copies").into());
-            }
-            files.source = Some(copy);
-        } else {
-            files.header.has_no_own_files =
-                written.is_empty() && (has_later_files || !others.is_empty() || is_older);
-            for OtherRun { entry, paths } in others {
-                let uid = entry.job.to_string();
-                files.header.other_runs.push(wire::OtherRun { uid, name: entry.run_name(), paths });
-            }
-            if is_outside && live.is_dir() {
-                files.in_place = self.files_outside(asked, &live, &written, &mut unlisted)?;
-            }
-            let is_readable = !files.in_place.is_empty() || live.exists() && self.may_read(&live);
-            files.source = (!is_reached && is_readable).then_some(live);
+        let mut doubts = Vec::new();
+        if outputs.clone().any(|output| !output.writer.is_own()) {
+            doubts.push(Doubt::UnknownWriter);
         }
-
-        warnings.extend(names_of(&unlisted).map(|names| {
-            format!(
-                "{} is copied without {names}, which changed during the run; outside its folder, \
-                 only what Python opens counts as a run's output",
-                asked.display()
-            )
-        }));
-        files.header.warning = warnings.join("; ");
+        let is_intact = own.lost.is_empty() && own.files.values().all(|file| file.is_intact);
+        let is_directory = !own.files.contains_key(self.name);
+        if !is_intact && (is_directory || self.reader == Reader::Mount) && own.lost.is_empty() {
+            doubts.push(Doubt::Copied);
+        }
+        match own.files.get(self.name) {
+            Some(_) if is_intact && self.is_reached && self.reader == Reader::Mount => {}
+            Some(file) => files.source = Some(file.source.clone()),
+            None => self.select_in_directory(own, is_intact, &mut files, &mut doubts)?,
+        }
+        files.header.warning = self.warning(&doubts);
         Ok(files)
     }
 
-    /// Returns the originals of the outputs in a directory outside the folder, by their paths in
-    /// it. If the list only counts some of them, this takes the `unlisted` files too.
-    fn files_outside(
+    /// Selects the run's files in a directory, and those of the others that the reader gets too.
+    fn select_in_directory(
         &self,
-        asked: &Path,
-        directory: &Path,
-        written: &[Output],
-        unlisted: &mut Vec<Output>,
-    ) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
-        let is_summarized = written.iter().any(|it| it.files.is_some());
-        let counted = if is_summarized { std::mem::take(unlisted) } else { Vec::new() };
-        let mut files = BTreeMap::new();
-        for output in written.iter().filter(|it| it.files.is_none()).chain(&counted) {
-            let path = self.original(&output.path);
-            if let Ok(inside) = path.strip_prefix(directory)
-                && self.may_read(&path)
-            {
-                files.insert(inside.to_owned(), path.clone());
+        own: OwnFiles,
+        is_intact: bool,
+        files: &mut RunFiles,
+        doubts: &mut Vec<Doubt>,
+    ) -> io::Result<()> {
+        let list = self.list;
+        let is_plain_name = list.run.other_runs == OtherRuns::Accepted;
+        let inside = |name: &Path| name.strip_prefix(self.name).unwrap_or(name).to_owned();
+        let mut selected = BTreeMap::new();
+        let mut left_out = Vec::new();
+        let mut has_later_files = false;
+        if self.is_outside && self.is_searchable {
+            let changed = list.files_since(&self.live, list.started_ns())?.into_iter();
+            let during = changed.filter(|file| file.modified_ns <= list.record.ended_ns);
+            let unlisted = during.filter(|file| !own.files.contains_key(&decode(&file.path)));
+            doubts.extend(names_of(&Vec::from_iter(unlisted)).map(Doubt::Unobserved));
+        } else if !self.is_outside && self.live.is_dir() {
+            for entry in muster_disk::walk_inside(&self.live) {
+                let entry = entry?;
+                let name = self.name.join(&entry.relative);
+                // Outputs may be named through this link.
+                let next =
+                    own.files.range::<Path, _>((Bound::Included(&*name), Bound::Unbounded)).next();
+                if entry.metadata.is_dir() || next.is_some_and(|(own, _)| own.starts_with(&name)) {
+                    continue;
+                }
+                let is_of_later_run =
+                    list.other_writer(&name).is_some_and(|it| it.modified_ns >= list.started_ns());
+                let is_wanted = !own.is_lost(&name)
+                    && if is_plain_name {
+                        !is_of_later_run
+                    } else {
+                        list.is_unlisted_output(&name, &entry.metadata)
+                    };
+                if is_wanted {
+                    has_later_files |= list.is_later(&entry.metadata);
+                    selected.insert(entry.relative, entry.path);
+                } else {
+                    left_out.push(name);
+                }
             }
         }
-        if files.is_empty() || is_summarized && counted.is_empty() {
-            return Err(io::Error::other(format!(
-                "the outputs in {} are not all listed; name one of its files or directories, or \
-                 copy all outputs with `muster cp job://RUN DIRECTORY`",
-                asked.display()
-            )));
+
+        if is_plain_name && !self.is_outside {
+            let others = self.other_runs(list.started_ns() - 1);
+            if !others.is_empty() {
+                let described = others.iter().map(|other| other.describe(true));
+                doubts.push(Doubt::OtherRunsFiles(Vec::from_iter(described).join(", ")));
+            }
+            files.header.other_runs = others.into_iter().map(to_wire).collect();
         }
-        Ok(files)
-    }
-
-    /// Returns the outputs at or below a name, whose path is `live`.
-    fn written_at(&self, name: &Path, live: &Path) -> io::Result<Vec<Output>> {
-        if self.record.is_unlisted {
-            // All that is known of such a run is when it ran.
-            let since_ns = self.record.started_ns.map_or(0, |time| time - FILE_CLOCK_LAG_NS);
-            let mut files = self.files_since(live, since_ns)?;
-            files.retain(|file| file.modified_ns <= self.record.ended_ns);
-            return Ok(files);
+        doubts.extend(has_later_files.then_some(Doubt::LaterFiles));
+        let is_whole = is_intact && left_out.is_empty() && !self.is_outside;
+        if !left_out.is_empty() && own.lost.is_empty() {
+            doubts.push(Doubt::LeftOut(some_names(&left_out)));
         }
-        let outputs = self.record.outputs.iter().filter(|output| output.overlaps(name));
-        Ok(outputs.map(|it| Output { is_kept: self.has_copy(it), ..it.clone() }).collect())
-    }
 
-    /// Returns the files below an absolute path that changed during the run, but are no outputs.
-    fn unlisted_files(&self, live: &Path) -> io::Result<Vec<Output>> {
-        let Some(started_ns) = self.record.started_ns else { return Ok(Vec::new()) };
-        let mut files = self.files_since(live, started_ns)?;
-        files.retain(|it| it.modified_ns <= self.record.ended_ns && !self.has(it.path.as_ref()));
-        Ok(files)
-    }
-
-    /// Whether all files at a path are known to have been there before the run.
-    fn is_older_than_run(&self, live: &Path) -> io::Result<bool> {
-        let Some(started_ns) = self.record.started_ns else { return Ok(false) };
-        Ok(self.files_since(live, started_ns - FILE_CLOCK_LAG_NS)?.is_empty())
-    }
-
-    /// Returns the files at or below an absolute path that were modified at a time or later.
-    fn files_since(&self, path: &Path, since_ns: i64) -> io::Result<Vec<Output>> {
-        let mut paths = vec![resolve(path)];
-        if path.is_dir() {
-            let found = search(self.shared, path, since_ns, MAX_SEARCHED)?.files;
-            paths = found.iter().map(|file| path.join(&file.path)).collect();
+        if !is_whole {
+            selected.extend(own.files.into_iter().map(|(name, it)| (inside(&name), it.source)));
+            files.in_place = selected;
         }
-        let writer = if self.run.has_unseen_rival { Writer::Unknown } else { Writer::OnlyRun };
-        let file = |path: PathBuf| {
-            let found = fs::metadata(&path).ok().filter(fs::Metadata::is_file)?;
-            let modified_ns = Some(modification_time(&found)).filter(|time| *time >= since_ns)?;
-            let path = path.to_string_lossy().into_owned();
-            Some(Output {
-                path,
-                files: None,
-                link: None,
-                size: found.len(),
-                modified_ns,
-                writer,
-                is_kept: false,
-            })
+        if !(is_whole && self.is_reached) {
+            let top = if self.live.is_dir() { self.live.clone() } else { list.copy(self.name) };
+            files.source = Some(top);
+        }
+        Ok(())
+    }
+
+    /// Decides about a path at which the run is not known to have written anything.
+    fn locate_unwritten(&self) -> Result<RunFiles, Error> {
+        let list = self.list;
+        let others = self.other_runs(i64::MAX);
+        let exists = self.live.exists();
+        let is_older = exists
+            && self.is_searchable
+            && list.record.started_ns.is_some()
+            && !self.has_files_since(list.started_ns())?;
+        let unwritten = Unwritten {
+            has_later_files: self.has_files_since(list.record.ended_ns + 1)?,
+            other_runs: others.iter().map(|other| other.describe(self.live.is_dir())).collect(),
+            has_rival_files: list.has_rivals() && exists && !is_older,
         };
-        Ok(paths.into_iter().filter_map(file).collect())
+        let is_whole_folder = self.name.as_os_str().is_empty();
+        let policy = if is_whole_folder { OtherRuns::Accepted } else { list.run.other_runs };
+        let doubt = unwritten.decide(policy).map_err(|refusal| self.refuse(refusal))?;
+        if self.is_outside && self.live.is_dir() {
+            return Err(self.refuse(Refusal::NoOutputs));
+        }
+
+        let mut files = RunFiles::default();
+        files.header.warning = self.warning(&[doubt]);
+        files.header.has_no_own_files = unwritten.has_later_files || !others.is_empty() || is_older;
+        files.header.other_runs = others.into_iter().map(to_wire).collect();
+        let is_readable = exists && list.may_read(&self.live);
+        files.source = (!self.is_reached && is_readable).then(|| self.live.clone());
+        Ok(files)
     }
+
+    fn warning(&self, doubts: &[Doubt]) -> String {
+        let sentences = doubts.iter().map(|doubt| format!("{} {doubt}", self.asked.display()));
+        Vec::from_iter(sentences).join("; ")
+    }
+}
+
+fn to_wire(OtherRun { entry, paths }: OtherRun<'_>) -> wire::OtherRun {
+    wire::OtherRun { uid: entry.job.to_string(), name: entry.run_name(), paths }
 }
 
 /// Whether a path stays below the directory in which it starts, unless that has links.

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use muster_blobs::Digest;
 use muster_folders::outputs::{modification_time, status_time};
 use muster_model::Generation;
-use muster_model::observation::{MAX_LISTED, Output, Writer, source_extensions};
+use muster_model::observation::{MAX_LISTED, Observation, Output, Writer, source_extensions};
 use muster_outputs::in_place::{
     FILE_CLOCK_LAG_NS, Journal, Lifetime, Modified, Rival, summarize, summarize_with_last,
 };
@@ -17,19 +19,25 @@ use muster_shim::record;
 use serde::{Deserialize, Serialize};
 
 use super::code::Sources;
-use super::copies;
 use super::ledger::Ledger;
 use super::places::{Places, are_nested, resolve};
 use super::searching::Candidates;
 use super::{Found, Listing, Run, Shared};
-use crate::set_aside::some_names;
+use super::{copies, foreign_weights};
+use crate::names::{decode, encode, some_names};
+use crate::saved::KEPT_DIR;
 
 /// In the directory of the job's logs.
 pub(super) const RECORD_FILE: &str = "outputs.json";
-const MAX_RECORDED: usize = 5000;
+/// Beyond this, the larger half stays, and folders stand for the other files.
+const MAX_RECORDED: usize = 200_000;
 
-/// The list of a run's outputs. Its `is_kept` says which of them are to be copied.
-#[derive(Debug, Default, Serialize, Deserialize)]
+/// Other replicas are not observed, and may write the same file this much later.
+const MAX_LAG_OF_RANKS_NS: i64 = 10_000_000_000;
+
+/// The list of a run's outputs. Its `is_kept` says which of them are to be copied, and its
+/// names are [encoded](encode).
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) generation: Generation,
     pub(super) outputs: Vec<Output>,
@@ -45,6 +53,12 @@ pub(super) struct Record {
     /// Whether this node had other runs in the same places at the same time.
     #[serde(default)]
     pub(super) has_rivals: bool,
+    /// The latest time at which the status of an output had changed when they were listed.
+    #[serde(default)]
+    pub(super) last_change_ns: Option<i64>,
+    /// The directories from which its first generation has read weights, if that is known.
+    #[serde(default)]
+    pub(super) loaded_from: Option<BTreeSet<String>>,
 }
 
 impl Record {
@@ -66,46 +80,54 @@ impl Record {
 pub(super) struct Listed {
     pub(super) outputs: Vec<Output>,
     pub(super) notices: Vec<String>,
+    /// Whether the list could not be stored, so that nothing is copied yet.
+    pub(super) is_unstored: bool,
 }
 
 /// Lists and records the outputs of all generations of a run, and decides which are copied.
 /// `trace` is `None` if this generation has not started. Blocks.
 pub(super) fn list(
     shared: &Shared,
-    run: &Run,
+    run: &Arc<Run>,
     trace: Option<&Rival>,
     sources: Option<&Sources>,
+    observation: &Observation,
     listing: Listing,
 ) -> io::Result<Listed> {
     let logs = shared.data.logs_of(&run.job);
-    let earlier = run.access(|| Record::read(&logs))??.unwrap_or_default();
+    let unsaved = &shared.observed_runs.unsaved;
+    let unstored = unsaved.list_of(&run.job);
+    let is_unstored = unstored.is_some();
+    let earlier = unstored.or(run.access(|| Record::read(&logs))??).unwrap_or_default();
     // An earlier agent may have listed this generation.
     let is_listed = listing != Listing::Second
         && earlier.generation == run.generation
         && earlier.ended_ns >= run.started_ns;
     let (Some(&Rival { ref journal, ended_ns: Some(ended_ns), .. }), false) = (trace, is_listed)
     else {
-        return Ok(Listed { outputs: earlier.outputs, notices: Vec::new() });
+        return Ok(Listed { outputs: earlier.outputs, notices: Vec::new(), is_unstored });
     };
 
     let is_first = run.generation <= Generation(1);
     let started_ns = if is_first { Some(run.started_ns) } else { earlier.started_ns };
+    let places = run.access(|| run.places.updated())?;
     let mut listed = Listed::default();
     if run.is_observed {
-        let places = run.access(|| run.places.updated())?;
         listed = find(shared, run, &places, journal, sources, listing, earlier.outputs)?;
-        let not_kept = copies::choose(&shared.data, run, &places, &mut listed.outputs)?;
-        listed
-            .notices
-            .extend(names_of(&not_kept).map(|names| not_kept_warning(&names, copies::LIMITS)));
-        if run.places.copy.is_none() || !listed.outputs.is_empty() {
-            let not_kept = summarize(not_kept, MAX_LISTED);
-            Ledger::add(&shared.data, run, &listed.outputs, not_kept, ended_ns)?;
-        }
     }
 
-    let record = Record {
+    let folder = &run.places.folder;
+    let changed = |it: &Output| folder.join(decode(&it.path)).symlink_metadata().ok();
+    let last_change = || listed.outputs.iter().filter_map(changed).map(|it| status_time(&it)).max();
+    let loaded_from = || foreign_weights::loaded_from(folder, &observation.inputs);
+    let mut record = Record {
         generation: run.generation,
+        last_change_ns: run.access(last_change)?,
+        loaded_from: if is_first && sources.is_some() {
+            run.access(loaded_from)?
+        } else {
+            earlier.loaded_from
+        },
         outputs: listed.outputs,
         started_ns,
         ended_ns,
@@ -113,8 +135,39 @@ pub(super) fn list(
         is_unlisted: !run.is_observed,
         has_rivals: earlier.has_rivals || run.has_rivals(),
     };
-    run.access(|| record::write(&logs, RECORD_FILE, &record))??;
-    Ok(Listed { outputs: record.outputs, notices: listed.notices })
+
+    unsaved.forget(&run.job);
+    let (names, reason) = match store(shared, run, &places, &mut record) {
+        Ok(not_kept) => {
+            if !not_kept.is_empty() {
+                unsaved.add(run, None);
+            }
+            (names_of(&not_kept), copies::LIMITS.to_owned())
+        }
+        Err(error) => {
+            unsaved.add(run, Some(record.clone()));
+            listed.is_unstored = true;
+            (names_of(&record.outputs), error.to_string())
+        }
+    };
+    listed.notices.extend(names.map(|names| not_kept_warning(&names, &reason)));
+    Ok(Listed { outputs: record.outputs, ..listed })
+}
+
+/// Decides which outputs are copied, and stores the list. Returns the others. Blocks.
+pub(super) fn store(
+    shared: &Shared,
+    run: &Run,
+    places: &Places,
+    record: &mut Record,
+) -> io::Result<Vec<Output>> {
+    let not_kept = copies::choose(&shared.data, run, places, &mut record.outputs)?;
+    if run.is_observed && (run.places.copy.is_none() || !record.outputs.is_empty()) {
+        let named = summarize(not_kept.clone(), MAX_LISTED);
+        Ledger::add(&shared.data, run, &record.outputs, named, record.ended_ns)?;
+    }
+    run.access(|| record::write(&shared.data.logs_of(&run.job), RECORD_FILE, record))??;
+    Ok(not_kept)
 }
 
 /// Adds the outputs of this generation to the `earlier` ones. Blocks.
@@ -131,8 +184,10 @@ fn find(
     let candidates = run.access(|| {
         // Otherwise this generation has deleted it, unless another run has since its first listing.
         let exists = |it: &Output| match &it.link {
-            Some(target) => is_link_to(&folder.join(&it.path), &folder.join(target)),
-            None => folder.join(&it.path).exists(),
+            Some(target) => {
+                is_link_to(&folder.join(decode(&it.path)), &folder.join(decode(target)))
+            }
+            None => folder.join(decode(&it.path)).exists(),
         };
         let is_at_risk = listing == Listing::Second && run.has_rivals();
         earlier.retain(|it| {
@@ -140,7 +195,7 @@ fn find(
         });
         // The job can write to the record of its earlier generations.
         earlier.retain(|it| {
-            it.files.is_some() || places.may_be_output(&resolve(&folder.join(&it.path)))
+            it.files.is_some() || places.may_be_output(&resolve(&folder.join(decode(&it.path))))
         });
         Candidates::find(shared, places, journal, run.started_ns - FILE_CLOCK_LAG_NS)
     })??;
@@ -178,8 +233,8 @@ fn find(
     let mut notices = Vec::new();
     if let Some(names) = names_of(outputs.iter().filter(|it| it.writer == Writer::Contested)) {
         notices.push(format!(
-            "another run has overwritten {names} while this one was running, so their results \
-             cannot be trusted; give each run a path of its own, or `--workspace private`"
+            "another program has overwritten {names} during this run, so its own version is \
+             lost; give each run a path of its own, or `--workspace private`"
         ));
     }
     if !candidates.unfinished.is_empty() {
@@ -200,7 +255,7 @@ fn find(
                 .to_owned(),
         );
     }
-    Ok(Listed { outputs, notices })
+    Ok(Listed { outputs, notices, is_unstored: false })
 }
 
 /// Whether the second listing keeps what the `first` one has copied, instead of the `present`
@@ -217,9 +272,9 @@ fn keeps_first_copy(
         return is_same || present.writer == Writer::Contested;
     }
     shared.observed_runs.copying.wait_for_job(&run.job);
-    let kept = shared.data.logs_of(&run.job).join(copies::KEPT_DIR);
+    let kept = shared.data.logs_of(&run.job).join(KEPT_DIR);
     let start = |path: &Path| Digest::of_reader(untrusted::open(path)?.take(first.size));
-    let copy = start(&kept.join(Output::place_of(first.path.as_ref())));
+    let copy = start(&kept.join(Output::place_of(&decode(&first.path))));
     copy.is_ok_and(|copy| !start(path).is_ok_and(|present| present == copy))
 }
 
@@ -238,7 +293,7 @@ impl Attribution<'_> {
     fn output_at(&self, path: &Path, earlier: &BTreeMap<String, Output>) -> Option<Output> {
         let Self { run, places, .. } = self;
         let metadata = fs::symlink_metadata(path).ok()?;
-        let name = places.name_of(path).into_os_string().into_string().ok()?;
+        let name = encode(&places.name_of(path));
         let modified_ns = modification_time(&metadata);
         let is_editable = match self.sources {
             Some(sources) => sources.is_editable(path),
@@ -259,9 +314,12 @@ impl Attribution<'_> {
             unseen_exit_ns: run.unseen_exit_ns,
             is_lost: run.found == Some(Found::Lost),
         };
-        let is_in_ledger = || self.ledger.current_entry(&places.folder, name.as_ref()).is_some();
-        let writer = self.journal.attribute(&file, lifetime, self.rivals, is_in_ledger)?;
+        let is_in_ledger = || self.ledger.current_entry(&places.folder, &decode(&name)).is_some();
+        let mut writer = self.journal.attribute(&file, lifetime, self.rivals, is_in_ledger)?;
         let size = metadata.len();
+        if writer == Writer::Observed && self.is_overwritten(path, size, modified_ns) {
+            writer = Writer::Contested;
+        }
         Some(Output {
             path: name,
             files: None,
@@ -272,13 +330,29 @@ impl Attribution<'_> {
             is_kept: false,
         })
     }
+
+    /// Whether a file has got other contents since the run's Python closed it. Blocks.
+    fn is_overwritten(&self, path: &Path, size: u64, modified_ns: i64) -> bool {
+        // A shell script may pass the file on to any other program.
+        let (Some(closed), true) = (self.journal.closed(path), self.run.is_python) else {
+            return false;
+        };
+        let margin_ns = if self.run.has_one_replica { 0 } else { MAX_LAG_OF_RANKS_NS };
+        let has_grown = || {
+            let mut end = vec![0; closed.end.len()];
+            let offset = closed.size.saturating_sub(end.len() as u64);
+            let read = untrusted::open(path).and_then(|file| file.read_exact_at(&mut end, offset));
+            size > closed.size && read.is_ok() && end == closed.end
+        };
+        // A child process may have inherited the file as its log.
+        modified_ns > closed.modified_ns.saturating_add(margin_ns) && !has_grown()
+    }
 }
 
 /// Returns the entry for a new link, if it leads to outputs. Blocks.
 fn link_at(places: &Places, path: &Path, outputs: &BTreeMap<String, Output>) -> Option<Output> {
-    let text = |name: PathBuf| name.into_os_string().into_string().ok();
-    let name = text(places.name_of(path))?;
-    let target = text(places.name_of(&path.canonicalize().ok()?))?;
+    let name = encode(&places.name_of(path));
+    let target = encode(&places.name_of(&path.canonicalize().ok()?));
     // A link that leads out of the folder is already part of the names of its files.
     if are_nested(name.as_ref(), target.as_ref()) {
         return None;
@@ -304,18 +378,20 @@ pub(super) fn not_kept_warning(names: &str, reason: &str) -> String {
 pub(super) fn missing(logs: &Path, folder: &Path) -> io::Result<BTreeSet<String>> {
     let record = Record::read(logs)?.unwrap_or_default();
     let paths = record.outputs.into_iter().map(|output| output.path);
-    Ok(paths.filter(|path| !folder.join(path).exists()).collect())
+    Ok(paths.filter(|path| !folder.join(decode(path)).exists()).collect())
 }
 
 /// Warns a job that starts again if other runs have replaced the files that it wrote. Blocks.
 pub(super) fn replaced_warning(shared: &Shared, run: &Run, ledger: &Ledger) -> Option<String> {
     let record = Record::read(&shared.data.logs_of(&run.job)).ok()??;
-    let other_run =
-        |it: &Output| ledger.other_runs(&run.job, &run.places.folder, it.path.as_ref()).pop();
+    let other_run = |it: &Output| {
+        let entry = ledger.current_entry(&run.places.folder, &decode(&it.path))?;
+        (entry.job != run.job).then_some(entry)
+    };
     let replaced = Vec::from_iter(
         record.outputs.iter().filter(|it| it.files.is_none() && other_run(it).is_some()),
     );
-    let other = other_run(replaced.first()?)?.entry.describe_run();
+    let other = other_run(replaced.first()?)?.describe_run();
     Some(format!(
         "{other} has overwritten {} since this job last ran, so the program may continue \
          from that run's files; `muster cp RUN:PATH PATH` before a resume puts a run's own back",
@@ -333,7 +409,7 @@ pub(super) fn is_version(path: &Path, size: u64, modified_ns: i64) -> bool {
 pub(super) fn names_of<'o>(outputs: impl IntoIterator<Item = &'o Output>) -> Option<String> {
     let mut outputs = Vec::from_iter(outputs);
     outputs.sort_by_key(|output| std::cmp::Reverse(output.size));
-    let shown = |it: &&Output| if it.path.is_empty() { ".".into() } else { (&it.path).into() };
+    let shown = |it: &&Output| if it.path.is_empty() { ".".into() } else { decode(&it.path) };
     let paths: Vec<PathBuf> = outputs.iter().map(shown).collect();
     (!paths.is_empty()).then(|| some_names(&paths))
 }

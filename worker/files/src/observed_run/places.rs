@@ -122,9 +122,11 @@ impl Places {
         }
         path.ancestors().all(|part| {
             let Some(name) = part.file_name() else { return true };
-            let is_of_tool = name == ".git" || name.as_encoded_bytes().ends_with(b"cache");
             let is_excluded = || {
-                is_of_tool || has_secret_name(part) || is_cache(part) || is_daemon_data(part, false)
+                is_of_tool(name)
+                    || has_secret_name(part)
+                    || is_cache(part)
+                    || is_daemon_data(part, false)
             };
             !(is_of_home(part) || !self.folder.starts_with(part) && is_excluded())
         })
@@ -137,16 +139,26 @@ pub(super) fn folder_of(submitted: &Path, copy: Option<&Path>) -> io::Result<Pat
     submitted.canonicalize().or_else(|error| copy.ok_or(error)?.canonicalize())
 }
 
-/// Whether a relative path that a run has opened for writing is one of its outputs. The hidden
-/// entries at the top of a folder belong to tools, such as `.git` and `.venv`. Deeper ones count,
-/// unless they are caches or Muster's own. A search skips them all, because it cannot tell whether
-/// the run or a tool has written them.
+/// Whether a relative path that a run has opened for writing is one of its outputs.
+///
+/// The hidden files at the top of a folder belong to tools, such as `.env`. Hidden directories
+/// count, unless they are git's, caches, Muster's own, or may hold secrets. A search skips them
+/// all, because it cannot tell whether the run or a tool has written them.
 fn is_output(folder: &Path, path: &Path) -> bool {
-    if path.iter().next().is_some_and(is_hidden) || path.iter().any(|name| name == "..") {
+    let mut names = path.iter();
+    let is_of_tools = names.next().is_some_and(|top| {
+        is_hidden(top)
+            && (names.next().is_none() || is_of_tool(top) || has_secret_name(top.as_ref()))
+    });
+    if is_of_tools || path.iter().any(|name| name == "..") {
         return false;
     }
     let mut directories = path.ancestors().skip(1).filter(|it| it.iter().any(is_hidden));
     directories.all(|directory| !is_cache(&folder.join(directory)))
+}
+
+fn is_of_tool(name: &OsStr) -> bool {
+    name == ".git" || name.as_encoded_bytes().ends_with(b"cache")
 }
 
 pub(super) fn is_hidden(name: &OsStr) -> bool {
@@ -198,6 +210,9 @@ mod tests {
             ("out/.run/step-00000001-g1/weights", true),
             ("out/.cache/hub/download/model.lock", false),
             ("out/.staging-step-00000001-g1/weights", false),
+            (".checkpoints/best.pt", true),
+            (".env", false),
+            (".cache/rows", false),
             (".git/index", false),
             ("out/../../other", false),
         ] {

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use muster_disk::is_data_directory;
@@ -14,7 +13,7 @@ use muster_outputs::in_place::Journal;
 
 use super::Shared;
 use super::places::{Places, are_nested, is_hidden, resolve};
-use crate::set_aside::written::{DATA_SET_ENTRIES, Found, Search};
+use crate::search::{DATA_SET_ENTRIES, Found, HiddenDirectories, Search};
 
 /// The limit for the entries of the run's folder. A search delays the end of the run.
 pub(super) const MAX_SEARCHED: usize = 200_000;
@@ -135,7 +134,7 @@ impl Candidates {
             return Ok(true);
         }
         let found = search(shared, directory, since_ns, max_entries)?;
-        self.files.extend(found.files.iter().map(|file| directory.join(&file.path)));
+        self.files.extend(found.files.iter().map(|file| directory.join(file)));
         self.links.extend(found.links.iter().map(|link| directory.join(link)));
         Ok(!found.is_partial)
     }
@@ -144,17 +143,15 @@ impl Candidates {
 /// Whether a directory has many entries and no new one. A search skips such directories, except for
 /// the one in which it begins.
 fn is_data_set(directory: &Path, since_ns: i64) -> bool {
-    let modified = fs::metadata(directory).and_then(|found| found.modified());
-    modified.is_ok_and(|time| time < system_time(since_ns))
+    let is_old = |found: fs::Metadata| modification_time(&found) < since_ns;
+    let first = fs::read_dir(directory).ok().and_then(|mut entries| entries.next()?.ok());
+    fs::metadata(directory).is_ok_and(is_old)
+        && first.is_none_or(|entry| entry.metadata().is_ok_and(is_old))
         && has_more_entries(directory, DATA_SET_ENTRIES)
 }
 
 fn has_more_entries(directory: &Path, count: usize) -> bool {
     fs::read_dir(directory).is_ok_and(|mut entries| entries.nth(count).is_some())
-}
-
-fn system_time(time_ns: i64) -> SystemTime {
-    UNIX_EPOCH + Duration::from_nanos(time_ns.unsigned_abs())
 }
 
 /// Finds the files of a directory that were modified at a time or later.
@@ -164,7 +161,6 @@ pub(super) fn search(
     since_ns: i64,
     max_entries: usize,
 ) -> io::Result<Found> {
-    let since = system_time(since_ns);
     let excluded = shared.data.path();
-    Search { folder, since, sent: None, excluded, max_entries }.run().map_err(io::Error::other)
+    Search { folder, since_ns, hidden: HiddenDirectories::Skipped, excluded, max_entries }.run()
 }

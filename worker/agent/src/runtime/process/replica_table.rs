@@ -55,10 +55,6 @@ impl ReplicaTable {
 
 #[tonic::async_trait]
 impl Replicas for ReplicaTable {
-    fn is_live(&self, key: Key) -> bool {
-        self.handles().get(&key).is_some_and(|handle| !*handle.ended.borrow())
-    }
-
     fn directories(&self) -> Vec<(Key, PathBuf)> {
         let handles = self.handles();
         let live = handles.iter().filter(|(_, handle)| !*handle.ended.borrow());

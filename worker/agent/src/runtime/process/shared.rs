@@ -211,7 +211,7 @@ impl Shared {
 
     /// Whether a replica exists and has not ended.
     pub(super) fn is_live(&self, key: Key) -> bool {
-        self.replicas.is_live(key)
+        self.replicas().get(&key).is_some_and(|handle| !*handle.ended.borrow())
     }
 
     pub(super) fn next_start(&self, key: Key) -> Option<NextStart> {

@@ -19,7 +19,7 @@ use crate::merge::files::{self, Staged};
 use crate::merge::peers::{Question, RemoteCopy};
 use crate::merge::update::{download_directory, hand_over};
 use crate::merge::{Error, Merge};
-use crate::set_aside::some_names;
+use crate::names::some_names;
 
 /// How this node's directory of a claim compares with another node's.
 #[derive(Debug, Default)]

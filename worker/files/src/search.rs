@@ -1,4 +1,4 @@
-//! Finds the files of a folder that have been modified since a job first started.
+//! Finds the files of a folder that have been modified since some time.
 
 use std::collections::VecDeque;
 use std::fs::{self, DirEntry, Metadata};
@@ -6,54 +6,51 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use muster_disk::{is_daemon_data, is_too_deep};
-use muster_folders::List;
+use muster_folders::outputs::{modification_time, with_path};
 use muster_outputs::{CACHE_MARKERS, Class};
 use rustix::fs::{Access, AtFlags, CWD};
 use rustix::io::Errno;
 
-use super::Error;
-
-/// Limit for the entries of one search, which delays a restart.
-pub(super) const MAX_ENTRIES: usize = 500_000;
 /// A directory with more entries than this, none of them new, is taken for a data set.
 pub(crate) const DATA_SET_ENTRIES: usize = 500;
+/// How many files of such a directory are checked, in case a run has overwritten them all.
+const DATA_SET_SAMPLE: usize = 8;
 /// The kernel's files always look new. A job may be submitted from `/`.
 const SKIPPED_PATHS: [&str; 2] = ["/proc", "/sys"];
 
 #[derive(Debug)]
 pub(crate) struct Search<'a> {
     pub(crate) folder: &'a Path,
-    pub(crate) since: SystemTime,
-    /// Files that are new on this node, but that the job did not write.
-    pub(crate) sent: Option<&'a List>,
+    pub(crate) since_ns: i64,
+    pub(crate) hidden: HiddenDirectories,
     /// A directory that is not searched.
     pub(crate) excluded: &'a Path,
     pub(crate) max_entries: usize,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HiddenDirectories {
+    /// Only the job writes in the folder.
+    Entered,
+    /// The user's tools may write there during a run.
+    Skipped,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    pub(crate) files: Vec<WrittenFile>,
+    /// Relative to the folder.
+    pub(crate) files: Vec<PathBuf>,
     /// The symbolic links that are new, relative to the folder.
     pub(crate) links: Vec<PathBuf>,
     /// Whether the search has stopped at its limit.
     pub(crate) is_partial: bool,
 }
 
-#[derive(Debug)]
-pub(crate) struct WrittenFile {
-    /// Relative to the folder.
-    pub(crate) path: PathBuf,
-    pub(crate) size: u64,
-    pub(crate) modified: SystemTime,
-}
-
 impl Search<'_> {
     /// Searches the shallowest directories first, without following links. Blocks.
-    pub(crate) fn run(&self) -> Result<Found, Error> {
+    pub(crate) fn run(&self) -> io::Result<Found> {
         let mut found = Found::default();
         let mut directories = VecDeque::from([PathBuf::new()]);
         let mut entries_left = self.max_entries;
@@ -64,24 +61,23 @@ impl Search<'_> {
             }
 
             let absolute = self.folder.join(&directory);
-            let entries = if_accessible(self.entries(&directory)).map_err(Error::at(&absolute))?;
+            let entries = if_accessible(self.entries(&directory)).map_err(with_path(&absolute))?;
             for entry in entries.unwrap_or_default() {
                 entries_left = entries_left.saturating_sub(1);
                 let path = directory.join(entry.file_name());
-                let metadata = if_accessible(entry.metadata()).map_err(Error::at(&entry.path()))?;
+                let metadata = if_accessible(entry.metadata()).map_err(with_path(&entry.path()))?;
                 let Some(metadata) = metadata else { continue };
 
-                let modified = metadata.modified().map_err(Error::at(&entry.path()))?;
+                let is_new = modification_time(&metadata) >= self.since_ns;
                 if metadata.is_dir() && !self.is_skipped(&entry) && !is_too_deep(&path) {
                     directories.push_back(path);
                 } else if metadata.is_file()
-                    && modified >= self.since
+                    && is_new
                     && could_have_written(&entry.path(), &metadata)
-                    && !self.was_sent(&path)
                     && !is_daemon_data(&entry.path(), false)
                 {
-                    found.files.push(WrittenFile { path, size: metadata.len(), modified });
-                } else if metadata.is_symlink() && modified >= self.since {
+                    found.files.push(path);
+                } else if metadata.is_symlink() && is_new {
                     found.links.push(path);
                 }
             }
@@ -93,13 +89,16 @@ impl Search<'_> {
     fn entries(&self, directory: &Path) -> io::Result<Vec<DirEntry>> {
         let absolute = self.folder.join(directory);
         let is_top = directory.as_os_str().is_empty();
-        let has_new_entries = fs::metadata(&absolute)?.modified()? >= self.since;
+        let is_new = |found: Metadata| modification_time(&found) >= self.since_ns;
+        let has_new_entries = is_new(fs::metadata(&absolute)?);
 
-        let mut entries = Vec::new();
+        let mut entries: Vec<DirEntry> = Vec::new();
         for entry in fs::read_dir(&absolute)? {
             let entry = entry?;
             let is_marker = CACHE_MARKERS.iter().any(|marker| entry.file_name() == *marker);
-            let is_data_set = !has_new_entries && entries.len() == DATA_SET_ENTRIES;
+            let is_data_set = !has_new_entries
+                && entries.len() == DATA_SET_ENTRIES
+                && !entries[..DATA_SET_SAMPLE].iter().any(|it| it.metadata().is_ok_and(is_new));
             if !is_top && (is_marker || is_data_set) {
                 return Ok(Vec::new());
             }
@@ -108,17 +107,13 @@ impl Search<'_> {
         Ok(entries)
     }
 
-    pub(super) fn is_skipped(&self, directory: &DirEntry) -> bool {
+    fn is_skipped(&self, directory: &DirEntry) -> bool {
         let name = directory.file_name();
-        name.as_bytes().starts_with(b".")
-            || Class::of_directory(&name, |_| false).is_generated()
+        self.hidden == HiddenDirectories::Skipped && name.as_bytes().starts_with(b".")
+            || Class::of_directory(&name, |_| false) >= Class::Internal
             || SKIPPED_PATHS.iter().any(|skipped| directory.path() == Path::new(skipped))
             || directory.path() == self.excluded
             || is_daemon_data(&directory.path(), true)
-    }
-
-    fn was_sent(&self, path: &Path) -> bool {
-        self.sent.is_some_and(|sent| sent.has(path, &self.folder.join(path)))
     }
 }
 
@@ -133,7 +128,7 @@ fn could_have_written(path: &Path, metadata: &Metadata) -> bool {
 
 /// Returns `None` for an entry that has just been deleted or that the job cannot read. A shared
 /// folder also has the files of others.
-pub(super) fn if_accessible<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn if_accessible<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
