@@ -72,26 +72,13 @@ fn replacing_a_job_never_deletes_the_only_copy_of_its_files() {
         fs::write(folder.join("work.sh"), script).expect("the file system is writable");
         instance.muster(&["run", &job])
     };
-    let saved = || {
-        let runs =
-            fs::read_dir(instance.data().join("runs/default/train/files")).expect("a folder");
-        let read = |run: fs::DirEntry| fs::read_to_string(run.path().join("model.pt"));
-        runs.flatten().map(read).collect::<Result<Vec<_>, _>>().expect("each run has its model")
-    };
     let first = run("echo first > model.pt").ok();
     assert!(first.stderr.contains("`muster cp train:model.pt .`"), "{first:#?}");
 
     let second = run("true").ok();
-    assert!(second.stderr.contains("wrote are now in"), "{second:#?}");
     assert!(!second.stderr.contains("muster cp"), "it wrote nothing: {second:#?}");
-    assert_eq!(saved(), ["first\n"]);
-
-    run("truncate -s 5G model.pt").ok();
-    let uid = instance.object("train")["metadata"]["uid"].clone();
-    let large = run("true").ok();
-    assert!(large.stderr.contains("the files of train@3 stay on its nodes"), "{large:#?}");
-    assert_eq!(instance.object("train@3")["metadata"]["uid"], uid);
-    assert_eq!(saved(), ["first\n"]);
+    assert_eq!(output_of(&instance, "train@1", "model.pt"), "first\n");
+    assert!(!instance.data().join("runs/default/train/files").exists());
 }
 
 #[test]
@@ -107,11 +94,8 @@ fn files_next_to_the_folder_are_saved_and_a_job_that_resumed_in_place_is_replace
     instance.muster(&["run", &job]).ok();
 
     set_script("test -e first || { touch first; echo started; sleep 1000; }");
-    let second = instance.muster(&["run", "-d", &job]).ok();
-    let saved = second.stderr.lines().find_map(|line| line.split_once("wrote are now in "));
-    let (_, saved) = saved.unwrap_or_else(|| panic!("{second:#?}"));
-    let model = fs::read_to_string(Path::new(saved).join("parent-folder/out/model.pt"));
-    assert_eq!(model.expect("it was saved"), "x\n");
+    instance.muster(&["run", "-d", &job]).ok();
+    assert_eq!(output_of(&instance, "train@1", "parent-folder/out/model.pt"), "x\n");
 
     instance.wait_for_logs("train", "started", 1);
     instance.muster(&["suspend", "train"]).ok();
@@ -122,8 +106,8 @@ fn files_next_to_the_folder_are_saved_and_a_job_that_resumed_in_place_is_replace
     assert!(copy.is_file());
     instance.muster(&["resume", "train"]).ok();
     instance.wait_for_phase("train", "Succeeded");
-    let third = instance.muster(&["run", "-d", &job]).ok();
-    assert!(third.stderr.contains("wrote are now in"), "{third:#?}");
+    instance.muster(&["run", "-d", &job]).ok();
+    assert_eq!(output_of(&instance, "train@2", "first"), "");
     instance.muster(&["delete", "train"]).ok();
 }
 
@@ -148,10 +132,15 @@ fn running_a_program_again_saves_the_files_of_its_interrupted_run() {
     instance.wait_for_phase("work", "Suspended");
 
     let mut command = instance.command(&["run", "--name", "work", "--", "true"]);
-    let again = Outcome::of(command.current_dir(&folder).output().expect("muster runs")).ok();
-    let saved = again.stderr.lines().find_map(|line| line.split_once("wrote are now in "));
-    let (_, saved) = saved.unwrap_or_else(|| panic!("{again:#?}"));
-    assert_eq!(fs::read_to_string(Path::new(saved).join("model.pt")).expect("it was saved"), "x\n");
+    Outcome::of(command.current_dir(&folder).output().expect("muster runs")).ok();
+    assert_eq!(output_of(&instance, "work@1", "model.pt"), "x\n");
+}
+
+/// Returns the text of a file among all outputs of a run.
+fn output_of(instance: &Instance, run: &str, path: &str) -> String {
+    let copy = tempfile::tempdir().unwrap();
+    instance.muster(&["cp", &format!("job://{run}"), copy.path().to_str().unwrap()]).ok();
+    fs::read_to_string(copy.path().join(path)).expect("the run has kept it")
 }
 
 #[test]

@@ -222,7 +222,7 @@ fn nodes_that_share_nothing_resume_without_an_upload() {
     contains(&smaller.stdout, "starts after 30.");
     contains(&smaller.stdout, "rank 0 total 820");
     // The node that the job has left still has its copy of the folder.
-    contains(&instance.muster(&["run", &job]).stderr, "wrote are now in");
+    contains(&instance.muster(&["run", &job]).stderr, "which is kept as");
 }
 
 #[test]

@@ -175,9 +175,9 @@ fn previews_and_bulk_deletions_account_for_earlier_runs() {
 #[test]
 fn only_its_own_option_makes_prune_delete_the_saved_files() {
     let project = Project::new("fit.sh", "echo weights > model");
-    for _ in 0..2 {
-        project.run(&["--workspace", "private", "--image", "busybox", "--", "sh", "fit.sh"]).ok();
-    }
+    let saved = project.instance.data().join("runs/default/fit/files/20270101T000000.000");
+    std::fs::create_dir_all(&saved).unwrap();
+    std::fs::write(saved.join("model"), "weights\n").unwrap();
     let prune = |option: &[&str]| {
         project.instance.muster(&[&["disk", "prune", "-o", "json"], option].concat()).ok().json()
     };

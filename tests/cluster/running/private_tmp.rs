@@ -50,14 +50,8 @@ fn files_in_tmp_outlast_restarts_failure_and_the_next_run() {
 
     let again = run(&[], cache).ok();
     assert!(!again.stderr.contains("private /tmp"), "{again:#?}");
-    let saved = again.stderr.lines().find_map(|line| line.split_once("wrote are now in "));
-    assert_eq!(read(&format!("{}/private-tmp/worker-0/out/model", saved.unwrap().1)), "2\n");
-
-    run(&[], "truncate -s 5G /tmp/scratch; echo 4 >/tmp/model").ok();
-    let after_large = run(&[], cache).ok();
-    assert!(after_large.stderr.contains("no room to save 1 file"), "{after_large:#?}");
-    let saved = after_large.stderr.lines().find_map(|line| line.split_once("wrote are now in "));
-    assert_eq!(read(&format!("{}/private-tmp/worker-0/model", saved.unwrap().1)), "4\n");
+    muster(&["cp", "job://train@1", "earlier"]).ok();
+    assert_eq!(read("earlier/private-tmp/worker-0/out/model"), "2\n");
 
     run(&["--rm", "--fetch", "results"], "echo 3 >/tmp/model").ok();
     assert_eq!(read("results/private-tmp/worker-0/model"), "3\n");

@@ -39,7 +39,6 @@ signal.pause()";
     cluster.write("train.py", "");
     let again = cluster.muster(&run).ok();
     assert!(!again.stderr.contains("private /tmp"), "{again:#?}");
-    let saved = again.stderr.lines().find_map(|line| line.split_once("wrote are now in "));
-    let read = format!("cat {}/private-tmp/*/out/model", saved.unwrap().1);
-    assert_eq!(cluster.shell(&read).ok().stdout, "0\n1\n");
+    cluster.muster(&["cp", "job://train@1", "../earlier"]).ok();
+    assert_eq!(cluster.shell("cat ../earlier/private-tmp/*/out/model").ok().stdout, "0\n1\n");
 }

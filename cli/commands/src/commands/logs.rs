@@ -129,7 +129,7 @@ async fn print_replaced_run(
     }
 }
 
-/// Prefers this machine's copy of the output, which is there also while a node is down.
+/// Prefers this machine's copy of the output, if there is one.
 async fn print_earlier_run(
     client: &Client,
     args: &Logs,

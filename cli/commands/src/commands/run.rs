@@ -172,10 +172,10 @@ async fn submit_program(
     let name = args.program.name.as_deref();
     let attachments = training.attachments.clone();
     let Some(run) = &args.resume else {
-        let created = rerun::create(client, global, training, name).await?;
-        attachments::create_or_delete_job(&attachments, client, &created.job).await?;
-        recording.attach(client, std::slice::from_ref(&created.job)).await;
-        return Ok(vec![created.finish(client, global).await]);
+        let job = rerun::create(client, global, training, name).await?;
+        attachments::create_or_delete_job(&attachments, client, &job).await?;
+        recording.attach(client, std::slice::from_ref(&job)).await;
+        return Ok(vec![job]);
     };
     let request = args.workspace_request();
     let cause = resume::Cause::Option;
@@ -402,7 +402,6 @@ async fn fetch_and_delete(
     if let Some(to) = &args.fetch {
         for job in jobs {
             let coverage = fetched::remember(global, to, cp::fetch(client, job, to)).await?;
-            RunHistory::of(global, &job.namespace, &job.name)?.note_fetch(to)?;
             if args.rm && coverage != cp::Coverage::Complete {
                 node_files::report_kept(job, job, coverage);
                 deletable.retain(|other| other != job);
@@ -469,14 +468,13 @@ async fn create(
         let mut any_deleted = false;
         let mut suspended = Vec::new();
         for job in existing {
-            match delete_ended(client, global, &job).await? {
+            match delete_ended(client, &job).await? {
                 Existing::Gone => any_deleted = true,
                 Existing::Suspended(object) => {
                     let edited = edits::is_edited_after_interrupt(
                         client, global, manifest, recording, &job, *object,
                     );
                     if Box::pin(edited).await? {
-                        node_files::save(client, global, &job).await?;
                         replace(client, &job, "interrupted, and edited since").await?;
                         any_deleted = true;
                     } else {
@@ -516,7 +514,6 @@ async fn attach(
 
     if is_refused_with(ErrorCode::IMMUTABLE_FIELD) && !suspended.is_empty() {
         for job in suspended {
-            node_files::save(client, global, job).await?;
             replace(client, job, "suspended").await?;
         }
         return Ok(None);

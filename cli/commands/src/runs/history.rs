@@ -1,35 +1,27 @@
 //! This machine's history of runs whose jobs were replaced or deleted. The data directory holds a
-//! record of each run and, if it was replaced, a copy of its output.
+//! record of each. It may also hold logs and files that were copied from the nodes.
 
 use std::ffi::OsStr;
-use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_model::RunNumber;
 use muster_model::run_summary::RunSummary;
 use muster_model::secrets::{asterisks, without_secrets};
-use muster_model::{ErrorCode, RunNumber};
 use muster_runs::listing::StoredRun;
 
 use crate::args::Global;
+use crate::cluster::objects::optional;
 use crate::connect::data_dir;
 use crate::exit::Failure;
-use crate::output::{LogFormatter, print_message};
+use crate::output::print_message;
 use crate::target::get_request;
 
-/// The file that names the directory of the last `--fetch`.
-const FETCH_FILE: &str = "fetched-to";
 /// How many runs of each name are kept.
 const MAX_RUNS_KEPT: usize = 10;
-/// How many log lines of each rank are saved.
-const MAX_SAVED_LINES: u64 = 100_000;
-/// How long the nodes may take to send their logs.
-const LOG_COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The earlier runs of one job name.
 pub(crate) struct RunHistory {
@@ -120,19 +112,6 @@ impl RunHistory {
         self.files_folder().join(now())
     }
 
-    /// Notes the directory into which the files of the current run were fetched.
-    pub(crate) fn note_fetch(&self, directory: &Path) -> io::Result<()> {
-        let path = std::path::absolute(directory)?;
-        fs::create_dir_all(&self.folder)?;
-        fs::write(self.folder.join(FETCH_FILE), path.as_os_str().as_encoded_bytes())
-    }
-
-    /// Returns the directory of the last fetch, which may still have some of a run's files.
-    pub(crate) fn last_fetch(&self) -> io::Result<Option<PathBuf>> {
-        let path = muster_disk::read_optional(&self.folder.join(FETCH_FILE))?;
-        Ok(path.map(|bytes| OsString::from_vec(bytes).into()))
-    }
-
     /// Saves the results of an experiment that is about to be replaced, and returns their file.
     pub(crate) fn save_results(&self, csv: &str) -> io::Result<PathBuf> {
         fs::create_dir_all(&self.folder)?;
@@ -144,96 +123,20 @@ impl RunHistory {
         Ok(file)
     }
 
-    /// Saves the record, but not the output, of a run whose job the user asked to delete.
+    /// Saves the record of a job's run, unless that was created from a manifest.
     pub(crate) async fn save_record(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
         let request = get_request(&job.kind, &job.namespace, &job.name);
-        match client.get(request).await {
-            Ok(object) => self.write_record(client, &object, &now()).await.map(drop),
-            Err(error) if error.is_not_found() => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
+        let Some(object) = optional(client.get(request).await)? else { return Ok(()) };
+        let run = super::of_job(client, &object).await?;
+        let Some(run) = run.filter(|run| run.program.is_some()) else { return Ok(()) };
 
-    /// Saves the output of a job that is about to be replaced, and its record.
-    pub(crate) async fn save(&self, client: &Client, job: &api::Object) -> Result<(), Failure> {
-        let now = now();
-        let run = self.write_record(client, job, &now).await?;
-        // A job that never started has no output.
-        let has_run = run.is_some_and(|run| run.started_ms.is_some());
-        let (Some(reference), Some(summary), true) = (&job.r#ref, &job.summary, has_run) else {
-            return Ok(());
-        };
-        let mut file = io::BufWriter::new(create_private(&self.folder.join(format!("{now}.log")))?);
-        let copied = tokio::time::timeout(LOG_COPY_TIMEOUT, async {
-            let mut generation = summary.generation;
-            // A generation that was interrupted before it started has no output, so try the one
-            // before it.
-            while !copy_logs(client, reference, generation, &mut file).await? {
-                generation -= 1;
-            }
-            Ok::<_, Failure>(())
-        });
-        let copied = copied.await;
-        file.flush()?;
-        copied.unwrap_or_else(|_| {
-            let seconds = LOG_COPY_TIMEOUT.as_secs();
-            Err(Failure::unreachable(
-                ErrorCode::NO_COORDINATOR,
-                format!("a node has not sent it within {seconds} s"),
-            ))
-        })
-    }
-
-    /// Stores and returns the run of a job, unless that was created from a manifest.
-    async fn write_record(
-        &self,
-        client: &Client,
-        job: &api::Object,
-        now: &str,
-    ) -> Result<Option<RunSummary>, Failure> {
-        let run = super::of_job(client, job).await?;
-        let Some(run) = run.filter(|run| run.program.is_some()) else { return Ok(None) };
         fs::create_dir_all(&self.folder)?;
         let text = serde_json::to_vec(&run).map_err(io::Error::other)?;
-        create_private(&self.folder.join(format!("{now}.json")))?.write_all(&text)?;
-        for paths in self.records_and_logs()? {
-            for old in paths.iter().take(paths.len().saturating_sub(MAX_RUNS_KEPT)) {
-                fs::remove_file(old)?;
-            }
+        create_private(&self.folder.join(format!("{}.json", now())))?.write_all(&text)?;
+        for old in files(&self.folder, "json")?.iter().rev().skip(MAX_RUNS_KEPT) {
+            fs::remove_file(old)?;
         }
-        Ok(Some(run))
-    }
-}
-
-/// Copies the output of a generation. Returns `false` if it has none and there is an earlier
-/// generation.
-async fn copy_logs(
-    client: &Client,
-    job: &api::Ref,
-    generation: u32,
-    file: &mut impl Write,
-) -> Result<bool, Failure> {
-    let request = api::LogsRequest {
-        kind: job.kind.clone(),
-        namespace: job.namespace.clone(),
-        name: job.name.clone(),
-        tail: Some(MAX_SAVED_LINES),
-        generation,
-        ..api::LogsRequest::default()
-    };
-    let mut formatter = LogFormatter::plain(false, None);
-    let mut is_empty = true;
-    let mut logs = client.logs(request).await?;
-    loop {
-        match logs.next().await {
-            Ok(Some(chunk)) => {
-                is_empty = false;
-                file.write_all(&formatter.format_chunk(&chunk))?;
-            }
-            Ok(None) => return Ok(true),
-            Err(error) if error.is_not_found() && is_empty && generation > 1 => return Ok(false),
-            Err(error) => return Err(error.into()),
-        }
+        Ok(())
     }
 }
 

@@ -5,7 +5,6 @@ use muster_model::ErrorCode;
 use muster_runs::replacement::Start;
 
 use super::node_files;
-use crate::args::Global;
 use crate::cluster::deletion;
 use crate::cluster::objects::optional;
 use crate::exit::Failure;
@@ -51,16 +50,11 @@ pub(super) async fn fetch_existing(
 }
 
 /// Frees the name of a job if it has ended.
-pub(super) async fn delete_ended(
-    client: &Client,
-    global: &Global,
-    job: &api::Ref,
-) -> Result<Existing, Failure> {
+pub(super) async fn delete_ended(client: &Client, job: &api::Ref) -> Result<Existing, Failure> {
     let Some(object) = fetch_existing(client, job).await? else { return Ok(Existing::Gone) };
     let summary = object.summary.clone().unwrap_or_default();
     match summary.phase() {
         Some(JobPhase::Succeeded | JobPhase::Failed) => {
-            node_files::save(client, global, job).await?;
             replace(client, job, &summary.phase.to_lowercase()).await
         }
         Some(JobPhase::Suspended) => Ok(Existing::Suspended(Box::new(object))),
@@ -76,6 +70,7 @@ pub(super) async fn replace(
 ) -> Result<Existing, Failure> {
     let Some(object) = fetch_existing(client, job).await? else { return Ok(Existing::Gone) };
     if job.uid.is_empty() || object.r#ref.as_ref().is_some_and(|now| now.uid == job.uid) {
+        node_files::wait_for_ranks(client, job).await?;
         announce_replacement(client, &object, phase, Start::Beginning).await;
         free_name(client, &object).await?;
     }

@@ -34,9 +34,8 @@ pub(super) async fn run(
 
     // Before the program starts, Ctrl-C deletes the job to release its resources.
     let interrupts = Interrupts::listen()?;
-    let created = rerun::create(client, global, placeholder, explicit_name).await?;
-    attachments::create_or_delete_job(&attachments, client, &created.job).await?;
-    let job = created.finish(client, global).await;
+    let job = rerun::create(client, global, placeholder, explicit_name).await?;
+    attachments::create_or_delete_job(&attachments, client, &job).await?;
     let target = Target { kind: job.kind.clone(), name: job.name.clone() };
 
     let program = Exec {

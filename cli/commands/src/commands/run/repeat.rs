@@ -320,7 +320,7 @@ async fn create(
 
         let failure = refused(&manifest, &reply.refused);
         let Some(holder) = job_with_name(refusal) else { return Err(failure) };
-        match delete_ended(client, global, &holder).await? {
+        match delete_ended(client, &holder).await? {
             Existing::Gone => {}
             _ if is_name_explicit => return Err(failure),
             _ => {

@@ -21,7 +21,7 @@ use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit_replac
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::json::decode;
-use crate::output::{Spinner, print_message};
+use crate::output::print_message;
 use crate::runs::history::RunHistory;
 use crate::target::get_request;
 
@@ -36,30 +36,13 @@ enum NameHolder {
     Gone,
 }
 
-/// A new job.
-pub(super) struct Created {
-    pub(super) job: api::Ref,
-    /// The run that it has replaced, if its files are still to be copied.
-    unsaved: Option<api::Ref>,
-}
-
-impl Created {
-    /// Copies the files of the replaced run while the new one starts. Returns the new one.
-    pub(super) async fn finish(self, client: &Client, global: &Global) -> api::Ref {
-        if let Some(run) = &self.unsaved {
-            Box::pin(node_files::save_kept(client, global, run)).await;
-        }
-        self.job
-    }
-}
-
 /// Creates the job. `explicit_name` is the value of `--name`.
 pub(super) async fn create(
     client: &Client,
     global: &Global,
     training: TrainingSpec,
     explicit_name: Option<&str>,
-) -> Result<Created, Failure> {
+) -> Result<api::Ref, Failure> {
     let _lock = lock_names(global).await?;
     create_as(client, global, training, explicit_name, Start::Beginning).await
 }
@@ -71,13 +54,12 @@ pub(super) async fn create_as(
     mut training: TrainingSpec,
     explicit_name: Option<&str>,
     start: Start<'_>,
-) -> Result<Created, Failure> {
+) -> Result<api::Ref, Failure> {
     let namespace = &global.namespace;
     let mut kept = Vec::new();
     let mut number = 1;
     let mut running = None;
     let mut other = None;
-    let mut unsaved = None;
     let mut replaced = String::new();
     loop {
         let manifest = manifest(&training);
@@ -93,7 +75,7 @@ pub(super) async fn create_as(
             mention_awaited_files(client, global, &training).await;
             reply.applied.iter().for_each(show_warnings);
             let job = reply.applied.into_iter().find_map(|applied| applied.r#ref);
-            return Ok(Created { job: job.unwrap_or_default(), unsaved });
+            return Ok(job.unwrap_or_default());
         };
 
         let Some(job) = job_with_name(refusal) else {
@@ -117,20 +99,17 @@ pub(super) async fn create_as(
                     Fate::Awaited | Fate::Mounted => {}
                     Fate::Kept(_) => kept.push(*run),
                     Fate::Replaced => {
-                        match node_files::save_unless_kept(client, global, &job).await {
-                            Ok(kept_run) => {
-                                unsaved = kept_run;
-                                save_output(client, global, &job, &object).await?;
-                                notes::update(client, global, &job, false).await?;
-                                let phase = run.summary.phase.to_lowercase();
-                                announce_replacement(client, &object, &phase, start).await;
-                                replaced = uid(&object).to_owned();
-                                continue;
-                            }
-                            Err(failure) if explicit_name.is_some() => return Err(failure),
-                            // The job stays, and this run gets the next name.
-                            Err(failure) => print_message(format!("warning: {failure}")),
+                        node_files::wait_for_ranks(client, &job).await?;
+                        // `--resume` finds the names under which a command has run by this record.
+                        let history = RunHistory::of(global, &job.namespace, &job.name)?;
+                        if let Err(failure) = history.save_record(client, &job).await {
+                            print_message(format!("warning: cannot note {}: {failure}", job.name));
                         }
+                        notes::update(client, global, &job, false).await?;
+                        let phase = run.summary.phase.to_lowercase();
+                        announce_replacement(client, &object, &phase, start).await;
+                        replaced = uid(&object).to_owned();
+                        continue;
                     }
                 }
             }
@@ -247,32 +226,13 @@ async fn mention_awaited_files(client: &Client, global: &Global, training: &Trai
     }
 }
 
-/// Takes the lock that lets concurrent commands choose their names one at a time. Otherwise two of
-/// them would save the files of the same earlier run.
+/// Takes the lock that lets concurrent commands choose their names one at a time.
 pub(super) async fn lock_names(global: &Global) -> Result<File, Failure> {
     let folder = RunHistory::root(global)?;
     std::fs::create_dir_all(&folder)?;
     let file = File::create(folder.join("lock"))?;
     let locked = tokio::task::spawn_blocking(move || file.lock().map(|()| file)).await;
     Ok(locked.map_err(std::io::Error::other)??)
-}
-
-/// Saves the output of a job that is about to be replaced.
-async fn save_output(
-    client: &Client,
-    global: &Global,
-    job: &api::Ref,
-    object: &api::Object,
-) -> Result<(), Failure> {
-    let history = RunHistory::of(global, &job.namespace, &job.name)?;
-    let message = format!("saving the output of {}", job.name);
-    if let Err(failure) = Spinner::show_during(&message, history.save(client, object)).await {
-        print_message(format!(
-            "warning: the output of {} was not saved completely: {failure}",
-            job.name
-        ));
-    }
-    Ok(())
 }
 
 pub(super) fn manifest(training: &TrainingSpec) -> Manifest {

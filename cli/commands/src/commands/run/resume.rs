@@ -194,12 +194,12 @@ async fn continue_as_new_run(
     training.continued_since.get_or_insert(earlier.summary.created_ms);
     training.continues = vec![parent.clone()];
     let start = Start::Checkpoint { source: Some(&earlier.job) };
-    let created = rerun::create_as(client, global, training, Some(name), start).await?;
+    let job = rerun::create_as(client, global, training, Some(name), start).await?;
     print_message(format!(
         "resuming {name} with the files that {parent} has written; Muster knows no checkpoint, so \
          the program has to find its own"
     ));
-    Ok(vec![created.finish(client, global).await])
+    Ok(vec![job])
 }
 
 async fn recorded_threads(client: &Client, job: &api::Ref) -> Option<u32> {

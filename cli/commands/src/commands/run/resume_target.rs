@@ -16,7 +16,7 @@ use muster_runs::saved::{DEFAULT_FOLDER, SavedRun};
 
 use super::configuration::command_line;
 use super::earlier_run::{self, program_job};
-use super::node_files::{self, Originals};
+use super::node_files;
 use super::{notes, saved_run};
 use crate::args::Global;
 use crate::exit::Failure;
@@ -212,7 +212,7 @@ impl<'a> Search<'a> {
             return Ok(saved);
         }
 
-        node_files::copy(self.client, self.global, &run.job, Originals::Stay).await?;
+        node_files::copy(self.client, self.global, &run.job).await?;
         notes::update(self.client, self.global, &run.job, false).await?;
         find()?.ok_or_else(|| {
             let message = format!(

@@ -127,8 +127,7 @@ pub(super) async fn continue_in_new_job(
     }
 
     let start = Start::Checkpoint { source: source.as_ref() };
-    let created = rerun::create_as(client, global, training, explicit_name, start).await?;
-    let job = created.finish(client, global).await;
+    let job = rerun::create_as(client, global, training, explicit_name, start).await?;
     for SavedCheckpoint { id, path, .. } in chosen {
         print_message(format!(
             "resuming {} from step {} in {}, which is only read",

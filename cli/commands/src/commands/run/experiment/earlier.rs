@@ -67,7 +67,8 @@ impl Earlier {
         let may_have_files = self.retains_jobs() || JobOptions::of(&self.object).folder.is_some();
         for trial in results.trials.iter().filter(|it| may_have_files || best == Some(&*it.name)) {
             if let Some(job) = job_of(client, &self.reference, &trial.name).await {
-                node_files::save(client, global, &job).await?;
+                node_files::wait_for_ranks(client, &job).await?;
+                node_files::copy(client, global, &job).await?;
             }
         }
 
