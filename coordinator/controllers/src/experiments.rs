@@ -322,7 +322,7 @@ impl Experiment<'_> {
         let now = self.view.now;
         let count = match scaling(self.spec, tally) {
             Scaling::Down(count) => {
-                outcome.step.delete.extend(self.newest_active_trials(count));
+                self.remove_newest_trials(count, &mut outcome.step);
                 status.mark_running(None, now);
                 return Ok(());
             }
@@ -429,8 +429,9 @@ impl Experiment<'_> {
         })
     }
 
-    /// Returns the `count` newest active trials.
-    fn newest_active_trials(&self, count: usize) -> Vec<Owned> {
+    /// Deletes the newest active trials. One with a private workspace is killed instead, so that
+    /// its files stay.
+    fn remove_newest_trials(&self, count: usize, step: &mut Step) {
         let active = Tally::ACTIVE.into_iter().flat_map(|phase| self.trials_in(phase));
         let uid = |key: &ObjectKey| {
             self.view.state.tables().objects.get(key).map(|trial| trial.uid.clone())
@@ -438,7 +439,20 @@ impl Experiment<'_> {
         // A trial's uid begins with its number.
         let mut active: Vec<_> = active.map(|key| (uid(key), key)).collect();
         active.sort();
-        active.into_iter().rev().take(count).map(|(_, key)| Owned::Object(key.clone())).collect()
+
+        let state = self.view.state;
+        for (uid, key) in active.into_iter().rev().take(count) {
+            let job = uid.and_then(|uid| match state.owned(&uid).next()? {
+                Owned::Job(id) => state.job(id),
+                Owned::Object(_) => None,
+            });
+            match job.filter(|job| job.has_private_workspace()) {
+                Some(job) => {
+                    step.retire.extend(crate::trials::is_kept(state, job.id).then_some(job.id))
+                }
+                None => step.delete.push(Owned::Object(key.clone())),
+            }
+        }
     }
 
     /// Stops the jobs of the active trials, and deletes the trials that have no job yet. A job that

@@ -60,7 +60,12 @@ fn play(manifest: &Value) -> Option<Vec<String>> {
                     Record::Failed { reason: "1".into(), at: Some(0), cause: FailureCause::Program }
                 }
                 _ => Record::Succeeded {
-                    files: step.outputs.into_keys().map(|name| (name, "7".into())).collect(),
+                    files: step
+                        .outputs
+                        .parameters
+                        .into_keys()
+                        .map(|name| (name, "7".into()))
+                        .collect(),
                 },
             };
             let mut records = records.borrow_mut();
