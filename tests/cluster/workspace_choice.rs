@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use muster_tests::{Instance, Job, Outcome};
+use muster_tests::{Instance, Job, Outcome, until};
 use serde_json::{Value, json};
 
 /// Saves its width, and reports the accuracy of what is saved once all three trials have saved.
@@ -96,20 +96,79 @@ fn trials_of_a_search_keep_their_own_files_logs_and_curves() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
-fn a_search_of_run_stays_in_place_and_warns() {
+fn a_search_of_run_is_the_same_search() {
     let project = Project::new();
     let options = format!("--no-install --cpus 0.1 -e MEETING={}", project.write_search());
     let rest = format!("width=1,2,3 --maximize accuracy {options} -- sh train.sh");
-    let run = project.muster(&format!("run --search {rest}")).ok();
+    project.muster(&format!("run --search {rest}")).ok();
 
-    assert!(project.folder.join("best.txt").exists());
-    assert!(run.stderr.contains("files such as best.txt were written"), "{run:#?}");
-    assert_eq!(run.stderr.matches(&format!("`muster search {rest}`")).count(), 2, "{run:#?}");
+    assert!(!project.folder.join("best.txt").exists());
+    for [name, width, _] in project.trials("train-search") {
+        project.muster(&format!("cp {name}:best.txt of-{width}")).ok();
+        assert_eq!(project.read(&format!("of-{width}")).trim(), width);
+    }
 }
 
 #[test]
 #[ignore = "verify: starts daemons"]
-fn a_katib_manifest_is_private_only_under_search() {
+fn a_manifest_leaves_the_folder_alone_unless_it_is_shared() {
+    let project = Project::new();
+    project.write("data/raw.csv", "measurements");
+    let write_job = |script: &str| {
+        project.write("job.json", &Job::shell("prepare", 0, script).manifest().to_string());
+    };
+
+    for (script, output) in
+        [("rm -r data; mkdir data; echo 1 >data/new", "data/new"), ("echo 1 >unnamed", "unnamed")]
+    {
+        write_job(script);
+        let run = project.muster("run job.json").ok();
+        assert!(run.stderr.contains("`muster cp prepare:"), "{run:#?}");
+        assert_eq!(project.read("data/raw.csv"), "measurements");
+        assert!(!project.folder.join(output).exists());
+        project.muster(&format!("cp prepare:{output} ../copy")).ok();
+        assert_eq!(project.read("../copy"), "1\n");
+    }
+
+    project.muster("run --workspace shared job.json").ok();
+    assert_eq!(project.read("unnamed"), "1\n");
+
+    write_job("cat ../copy");
+    let refused = project.muster("run job.json");
+    assert!(refused.code == 2 && refused.stderr.contains("--workspace shared"), "{refused:#?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_trial_gets_prepared_data_but_no_checkpoint_of_an_earlier_run() {
+    let project = Project::new();
+    project.write(".gitignore", "data\nout\n");
+    project.write("prepare.sh", "mkdir -p data; echo 1 >data/$1");
+    project.write(
+        "train.sh",
+        "[ -e out/step-5 ] && exec echo loss=$(cat out/step-5/state)
+        mkdir -p out/step-5; echo $(cat data/rows)$1 >out/step-5/state; echo loss=$(cat out/*/state)",
+    );
+    project.muster("run --no-install -- sh prepare.sh rows").ok();
+    project.muster("run --no-install -- sh train.sh 9").ok();
+    let search = |options: &str| {
+        let line = format!("search x=2 --minimize loss --no-install{options} -- sh train.sh {{x}}");
+        project.muster(&line)
+    };
+
+    let fresh = search("").ok();
+    assert!(fresh.stdout.contains("loss=12 "), "{fresh:#?}");
+    assert!(search(" --share out").ok().stdout.contains("loss=19 "));
+
+    project.muster("run --no-install -- sh prepare.sh base.pt").ok();
+    let refused = search("");
+    assert!(refused.code == 2 && refused.stderr.contains("`--share data/base.pt`"), "{refused:#?}");
+    assert!(search(" --share data/base.pt").ok().stdout.contains("loss=12 "));
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_katib_manifest_is_private_unless_the_user_shares_the_folder() {
     let project = Project::new();
     let variable = format!("MEETING={}", project.write_search());
     let printed = format!(
@@ -121,15 +180,16 @@ fn a_katib_manifest_is_private_only_under_search() {
     manifest["spec"]["trialTemplate"].as_object_mut().unwrap().remove("retain");
     project.write("tune.json", &manifest.to_string());
 
-    project.muster("search tune.json").ok();
+    project.muster("run tune.json").ok();
     let trials = project.trials("tune");
     assert_eq!(trials.iter().map(|it| &it[2]).collect::<Vec<_>>(), ["0.5", "0.9", "0.7"]);
     assert!(!project.folder.join("best.txt").exists());
 
-    // The replacement saves the files of all trials.
-    let run = project.muster("run tune.json").ok();
-    assert_eq!(run.stderr.matches("wrote are now in").count(), 3, "{run:#?}");
-    assert_eq!(run.stderr.matches("`muster search tune.json`").count(), 2, "{run:#?}");
+    project.muster("delete experiment tune").ok();
+    until("the experiment is gone", || {
+        (project.muster("get experiment tune").code != 0).then_some(())
+    });
+    project.muster("search --workspace shared tune.json").ok();
     assert!(project.folder.join("best.txt").exists());
 }
 
@@ -260,7 +320,7 @@ def own() -> int:
     project.write("features.py", "def scale(x): return 4 * x\n");
     project.muster("pipeline schedule flows/pipeline.py --name often --every 2s").ok();
     project.write("features.py", "def scale(x): return 5 * x\n");
-    let name = muster_tests::until("the schedule has started a run", || {
+    let name = until("the schedule has started a run", || {
         let runs = project.muster("pipeline runs -o name").ok().stdout;
         runs.split(['/', '\n']).find(|name| name.starts_with("often")).map(str::to_owned)
     });

@@ -72,9 +72,9 @@ fn a_search_runs_a_program_and_runs_anew_when_repeated() {
 
     let run = search("print('Loss: 0.25')");
     assert_eq!(run.code, 1, "{run:#?}");
-    contains(&run.stderr, "replacing train-search from an earlier run");
+    contains(&run.stderr, "the earlier search train-search is kept");
     contains(&run.stderr, r#"the closest line is "Loss: 0.25""#);
-    let trial = trials(&instance, "train-search").remove(0);
+    let trial = trials(&instance, "train-search-2").remove(0);
     contains(
         &instance.muster(&["logs", trial["trial"].as_str().expect("a name")]).ok().stdout,
         "Loss",

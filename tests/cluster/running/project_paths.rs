@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use muster_tests::{Outcome, has_programs, skip};
+use muster_tests::{Instance, Outcome, has_programs, skip};
 
 use super::Project;
 
@@ -51,10 +51,28 @@ fn a_run_in_a_subfolder_records_and_repeats_its_repository() {
     let compared = shell(&project, "muster diff fit@1 fit-repeat -o json").json();
     assert_eq!(compared["code"][0]["files"], serde_json::json!([]));
 
-    // A private run has recorded only its directory.
-    shell(&project, "cd scripts; rm model; muster run -d --workspace private --no-install -- true");
-    let compared = shell(&project, "muster diff fit@2 true -o json").json();
+    // A private run has the repository too, and so has its repetition.
+    let private = "cd scripts; rm model ../log; muster run --workspace private --name own";
+    let own = shell(&project, &format!("{private} --no-install -- sh fit.sh"));
+    assert!(own.stdout.contains("scale: 2") && !project.folder.join("log").exists(), "{own:#?}");
+    let compared = shell(&project, "muster diff fit@2 own -o json").json();
     assert_eq!(compared["code"][0]["files"], serde_json::json!([]));
+    assert!(shell(&project, "muster run --from own -e CASE_SEED=3").stdout.contains("scale: 2"));
+    let copy = "muster cp job://own-repeat ../all; cat ../all/model ../all/parent-folder/log";
+    assert_eq!(shell(&project, copy).stdout, "3\n");
+}
+
+#[test]
+fn a_repetition_has_the_small_tracked_files_and_takes_further_arguments() {
+    if !has_programs(&["git"]) {
+        return;
+    }
+    let project = Project::new("fit.sh", "echo $(cat tokenizer.json words.model | wc -c) $@");
+    let files = "seq 70000 >tokenizer.json; printf '\\377' >words.model; git init -q; git add .";
+    shell(&project, files);
+    let first = shell(&project, "muster run --no-install -- sh fit.sh short").stdout;
+    let again = shell(&project, "rm tokenizer.json words.model; muster run --from fit -- long");
+    assert_eq!(again.stdout, format!("{} long\n", first.trim_end()));
 }
 
 #[test]
@@ -142,61 +160,75 @@ fn a_private_tmp_shows_what_the_own_environment_imports() {
 }
 
 #[test]
-fn a_repetition_reads_the_data_behind_a_link_that_its_run_wrote_through() {
+fn a_repetition_has_its_own_directory_for_a_link_that_its_run_wrote_through() {
     let project = Project::new("fit.sh", "echo $(ls out) $(cat out/data/rows); echo 1 >out/model");
     shell(&project, "mkdir -p ../disk/data; echo rows >../disk/data/rows; ln -s ../disk out");
     shell(&project, "muster run --no-install -- sh fit.sh; echo later | tee out/model >out/other");
 
-    let again = shell(&project, "muster run --from fit --rm");
-    assert!(again.stderr.contains("--rm keeps fit-repeat"), "{again:#?}");
+    let again = shell(&project, "muster run --from fit --share out/data");
     assert!(again.stdout.ends_with("data rows\n"), "{again:#?}");
-    assert!(again.stderr.contains("out has only what was there before fit@1"), "{again:#?}");
     let models = "muster cp fit-repeat:out/model own; cat own out/model";
     assert_eq!(shell(&project, models).stdout, "1\nlater\n");
 }
 
+fn check_that_a_repetition_writes_only_to_what_is_shared(instance: Instance) {
+    let folder = instance.data().join("project");
+    fs::create_dir(&folder).unwrap();
+    let project = Project { instance, folder };
+    shell(&project, "mkdir ../disk ../volume");
+    let [disk, volume] = ["disk", "volume"].map(|name| project.instance.data().join(name));
+    let models = || [&disk, &volume].map(|it| fs::read_to_string(it.join("model")).unwrap());
+    let [disk, volume] = [&disk, &volume].map(|it| it.display());
+    project.write(
+        "fit.sh",
+        &format!(
+            "for place in {disk} $1; do echo $MUSTER_JOB >$place/new && mv $place/new $place/model
+            done; rm -f {disk}/kept; mkdir a && echo own >a/1 && mv a/1 own && rm $(mktemp)"
+        ),
+    );
+    let mount = format!("--volume {volume}:{volume}");
+    shell(&project, &format!("muster run --no-install {mount} -- sh fit.sh {volume}"));
+
+    shell(&project, &format!("touch {disk}/kept; muster run --from fit; test -e {disk}/kept"));
+    assert_eq!(models(), ["fit\n", "fit\n"]);
+    assert_eq!(shell(&project, "muster cp fit-repeat:own ../own; cat ../own").stdout, "own\n");
+
+    shell(&project, &format!("muster run --from fit --name a --share {disk}"));
+    assert_eq!(models(), ["a\n", "fit\n"]);
+    shell(&project, &format!("muster run --from a --name b {mount}"));
+    assert_eq!(models(), ["a\n", "b\n"]);
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_repetition_writes_only_to_what_is_shared() {
+    check_that_a_repetition_writes_only_to_what_is_shared(Instance::up());
+}
+
 #[test]
 #[ignore = "verify: needs root"]
-fn a_repetition_overwrites_absolute_paths_of_its_run_only_if_they_are_shared() {
-    if !rustix::process::geteuid().is_root() || !has_programs(&["python3"]) {
-        return skip!(Machine, "only root can always mount");
+fn a_repetition_without_namespaces_writes_only_to_what_is_shared() {
+    if let Some(instance) = crate::volumes::without_namespaces::up_without("mnt") {
+        check_that_a_repetition_writes_only_to_what_is_shared(instance);
     }
-    let script = r#"
-import os, sys
-disk = sys.argv[1]
-print("found", *sorted(os.listdir(disk)), open(f"{disk}/rows").read())
-with open(f"{disk}/next", "w") as file:
-    file.write(os.environ["MUSTER_JOB"])
-os.rename(f"{disk}/next", f"{disk}/model")
-"#;
-    let project = Project::new("fit.py", script);
-    shell(&project, "mkdir ../disk; printf 7 >../disk/rows; ln -s rows ../disk/alias");
-    let disk = project.folder.join("../disk").canonicalize().unwrap();
-    let model = || fs::read_to_string(disk.join("model")).unwrap();
-    let disk = disk.display();
-    shell(&project, &format!("muster run --no-install -- python3 fit.py {disk}"));
+}
 
-    for (run, name) in [("fit", "second"), ("second", "third")] {
-        let again = shell(&project, &format!("muster run --from {run} --name {name}"));
-        assert!(again.stdout.contains("found alias rows 7"), "{again:#?}");
-        assert_eq!(model(), "fit");
-        let own = format!("muster cp {name}:private-tmp/worker-0-outside{disk} ../{name}");
-        let own = shell(&project, &format!("{own}; cd ../{name}; ls; cat model"));
-        assert_eq!(own.stdout, format!("model\n{name}"));
-    }
+#[test]
+fn a_continuation_with_other_arguments_leaves_the_earlier_run_as_it_was() {
+    let project = Project::new("fit.sh", "echo $(cat last.pt) $@ >next; mv next last.pt");
+    let run = "muster run --no-install --restart-args=again";
+    shell(&project, &format!("{run} -- sh fit.sh first; {run} --resume fit -- sh fit.sh second"));
 
-    let kept = shell(&project, "muster run --from fit --name kept --rm").stderr;
-    assert!(kept.contains("--rm keeps kept") && !kept.contains("--rm deletes"), "{kept}");
-    let own = format!("muster cp kept:private-tmp/worker-0-outside{disk}/model ../own; cat ../own");
-    assert_eq!(shell(&project, &own).stdout, "kept");
+    let models = "muster cp fit@1:last.pt ../1; muster cp fit@2:last.pt ../2; cat ../1 ../2";
+    assert_eq!(shell(&project, models).stdout, "first\nfirst second again\n");
+    let runs = shell(&project, "muster get runs fit -o json").stdout;
+    assert!(runs.contains("\"first\"") && runs.contains("\"second\""), "{runs}");
+    let described = shell(&project, "muster describe fit").stdout;
+    assert!(
+        described.lines().any(|it| it.contains("Continues") && it.contains("fit@1")),
+        "{described}"
+    );
 
-    let fetch = "muster run --from fit --name fetched --rm --fetch ../all >&2; cat ../all";
-    let fetch = format!("{fetch}/private-tmp/worker-0-outside{disk}/model");
-    assert_eq!(shell(&project, &fetch).stdout, "fetched");
-
-    shell(&project, &format!("muster run --from third --name sharing --rm --share {disk}"));
-    assert_eq!(model(), "sharing");
-    for name in ["fetched", "sharing"] {
-        shell(&project, &format!("! muster get pytorchjob/{name} && muster get pytorchjob/kept"));
-    }
+    let other = format!("echo other >last.pt; ! {run} --resume fit -- sh fit.sh third");
+    assert!(shell(&project, &other).stderr.contains("`muster cp fit@2:last.pt last.pt`"));
 }

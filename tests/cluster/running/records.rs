@@ -69,8 +69,8 @@ fn a_run_in_place_is_repeated_with_its_edits_and_without_its_secrets() {
 
     let changed = muster(&project, "run --from fit@1 --share data -e SEED=8 --secret HUB_TOKEN");
     assert_has(&changed.ok().stdout, &["has config.yaml data db.yaml fit.sh 8 private"]);
-    let refused = muster(&project, "run --from fit@1 -dN2 --workspace shared -- true");
-    assert_has(&refused.stderr, &["--nodes", "--workspace shared", "a program"]);
+    let refused = muster(&project, "run --from fit@1 -dN2 --workspace shared job.yaml");
+    assert_has(&refused.stderr, &["--nodes", "--workspace shared", "a manifest"]);
 }
 
 #[test]

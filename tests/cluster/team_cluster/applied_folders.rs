@@ -27,6 +27,6 @@ fn apply_sends_the_folder_without_secrets_when_it_creates_a_job() {
 
     cluster.write("jobs.yaml", &job("third").to_string());
     cluster.shell("truncate -s 5G large").ok();
-    let unsent = cluster.muster(&["apply", "-f", "jobs.yaml"]).ok();
-    assert!(unsent.stderr.contains("run without them"), "{unsent:#?}");
+    let unsent = cluster.muster(&["apply", "-f", "jobs.yaml"]);
+    assert!(unsent.code != 0 && unsent.stderr.contains("large (5"), "{unsent:#?}");
 }

@@ -41,17 +41,6 @@ fn a_directory_outside_has_only_the_outputs() {
 }
 
 #[test]
-fn a_repetition_names_the_links_that_it_replaces() {
-    let Some(project) = project_after_run() else { return };
-    let is_named = |options: &str| {
-        let line = format!("run --from save --dry-run{options}");
-        muster(&project, &line).ok().stderr.contains("out has only what was there before")
-    };
-    assert!(is_named(""));
-    assert!(!is_named(" --share out"));
-}
-
-#[test]
 fn a_repetition_spares_the_folder_in_shared_memory_that_its_command_names() {
     let Some(project) = project_after_run() else { return };
     let folder = tempfile::tempdir_in("/dev/shm").unwrap();
@@ -62,23 +51,11 @@ fn a_repetition_spares_the_folder_in_shared_memory_that_its_command_names() {
     fs::write(&model, "mine").unwrap();
 
     assert_eq!(fetch(&project, &format!("fill@1:{}", model.display())).unwrap(), "own");
-    let repeated = muster(&project, "run --from fill").ok();
-    let cannot_mount = repeated.stderr.contains("there: the agent may not create mount namespaces");
-    let expected = if cannot_mount { "own" } else { "mine" };
-    assert_eq!(fs::read_to_string(model).unwrap(), expected, "{repeated:#?}");
-}
-
-#[test]
-fn a_repetition_warns_of_the_volume_that_its_run_has_written_to() {
-    let Some(project) = project_after_run() else { return };
-    let models = project.folder.join("../models").canonicalize().unwrap();
-    let models = models.display();
-    project.write("fill.py", &format!("open('{models}/net.pt', 'w').write('own')"));
-    muster(&project, &format!("run --no-install --volume {models}:{models} -- python3 fill.py"))
-        .ok();
-    let repeated = muster(&project, "run --from fill").ok();
-    let warning = format!("{models}, and this job may overwrite the files there");
-    assert!(repeated.stderr.contains(&warning), "{repeated:#?}");
+    let repeated = muster(&project, "run --from fill");
+    // Landlock, which a node without mount namespaces uses, leaves all shared memory writable.
+    if rustix::process::geteuid().is_root() {
+        assert_eq!(fs::read_to_string(model).unwrap(), "mine", "{repeated:#?}");
+    }
 }
 
 #[test]

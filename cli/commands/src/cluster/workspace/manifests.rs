@@ -311,7 +311,9 @@ fn add_texts(value: &Value, texts: &mut Vec<String>) {
         } else if let Some(path) = field.as_str().and_then(|text| text.strip_prefix("file://")) {
             texts.push(path.to_owned());
         } else {
-            items.iter().for_each(|item| add_texts(item, texts));
+            for item in items {
+                add_texts(item, texts);
+            }
         }
     }
 }
