@@ -1,5 +1,5 @@
 //! Later starts of a program that keeps its own checkpoints. It gets the job's arguments for
-//! restarts. Without them it may start from the beginning, so its files are set aside first.
+//! restarts. Without them it may start from the beginning, so its files are saved first.
 
 use muster_model::annotations::RESUME;
 use muster_model::{
@@ -29,7 +29,7 @@ impl Job {
         variables.any(|variable| variable.name == RESUME_FROM_VARIABLE)
     }
 
-    /// An unreadable manifest does not show that, so the job's files are still set aside.
+    /// An unreadable manifest does not show that, so the job's files are still saved.
     fn was_submitted_to_resume(&self) -> bool {
         self.manifest().is_ok_and(|manifest| manifest.annotation(RESUME).is_some())
     }
@@ -81,13 +81,13 @@ impl State {
         }
         let Some(earlier) = self.earlier_starts(job) else { return };
         add_restart_arguments(role, earlier.first);
-        if self.may_start_over(job) {
-            let resumed = self.status(job.id).and_then(|status| status.started);
-            let is_resumed = resumed.is_some_and(|resumed| resumed > earlier.latest);
-            let is_required = !is_resumed;
-            // `muster resume` after a suspension does not say that the program can continue.
-            let is_resumed = is_resumed && job.was_submitted_to_resume();
-            let order = SetAside { since: earlier.first, is_required, is_resumed };
+        let resumed = self.status(job.id).and_then(|status| status.started);
+        let is_requested = resumed.is_some_and(|resumed| resumed > earlier.latest);
+        // `muster resume` after a suspension does not say that the program can continue.
+        let is_resumed = is_requested && job.was_submitted_to_resume();
+        // A continuation may have other settings, and must not replace the earlier part's model.
+        if self.may_start_over(job) || is_resumed && self.has_only_own_files(job) {
+            let order = SetAside { since: earlier.first, is_required: !is_requested, is_resumed };
             order.add_to(&mut role.pod.annotations);
         }
     }
@@ -95,9 +95,13 @@ impl State {
     /// Whether nothing says that a job's program continues its work when it starts again. Services,
     /// trials, steps and replicas that take turns are expected to start over.
     pub(crate) fn may_start_over(&self, job: &Job) -> bool {
+        self.has_only_own_files(job) && !job.has_restart_arguments()
+    }
+
+    /// Whether a job is one piece of work whose results are in no checkpoint of Muster's.
+    fn has_only_own_files(&self, job: &Job) -> bool {
         let training = self.tables().trainings.get(&job.id);
         training.and_then(Training::last_with_checkpoints).is_none()
-            && !job.has_restart_arguments()
             && !job.gang.is_service()
             && !takes_turns(job)
             && self.owners_of(&Owned::Job(job.id)).is_empty()

@@ -1,5 +1,6 @@
 //! What a run in the user's folder has read and written.
 
+mod histories;
 mod links;
 mod one_list;
 mod outside;

@@ -75,8 +75,9 @@ impl LogFormatter {
         Self { coloured, timestamps, job, name: None, partial_lines: BTreeMap::new(), interval }
     }
 
-    /// Creates a formatter without colours, for writing to a file.
-    pub(crate) fn plain(timestamps: bool, job: Option<String>) -> Self {
+    /// Creates a formatter without colours.
+    #[cfg(test)]
+    fn plain(timestamps: bool, job: Option<String>) -> Self {
         Self { coloured: false, ..Self::new(timestamps, job) }
     }
 

@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use muster_agent_core::{Observation, Update};
 use muster_files::{Found, kept_tmp};
-use muster_files::{Found, kept_tmp};
 use muster_model::ExitStatus;
 use muster_model::observation::RunReport;
 use muster_shim::protocol::{Report, Stage};

@@ -14,7 +14,6 @@ use std::time::Instant;
 use muster_agent_core::launch::{self, NodeFacts};
 use muster_environments::{JobHistory, Users};
 use muster_files::{WorkLock, kept_tmp};
-use muster_files::{WorkLock, kept_tmp};
 use muster_host::paths::names_file_in;
 use muster_machine::GpuOffer;
 use muster_model::package_pins::PackagePins;
