@@ -42,4 +42,6 @@ pub use reserved::{remove_reserved, write_reserved};
 pub use space::{FileSystem, Usage, bytes_in, human_size, sync_file_system, usage};
 pub use times::{Touch, is_stored_time};
 pub use trash::{Discarded, Trash};
-pub use walk::{Walk, WalkEntry, copy_tree, is_too_deep, too_deep, walk, walk_inside};
+pub use walk::{
+    Walk, WalkEntry, copy_tree, is_too_deep, too_deep, walk, walk_beneath, walk_inside,
+};

@@ -1,9 +1,13 @@
 //! Walks a tree that a job or a user controls, without recursion.
 
-use std::fs::{self, Metadata, Permissions};
+use std::fs::{self, File, Metadata, Permissions};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use rustix::fs::CWD;
+
+use crate::descriptor::{descriptor_path, open_directory};
 use crate::read::{entries, metadata_optional, unreadable};
 
 const MAX_DEPTH: usize = 128;
@@ -30,7 +34,7 @@ pub fn too_deep(path: &Path) -> io::Error {
 /// error, after which the walk goes on.
 ///
 /// It uses paths, so a program that changes the tree meanwhile can lead it elsewhere. Walk such a
-/// tree with that program's rights before you change or reveal anything.
+/// tree with that program's rights, or with [`walk_beneath`], before you change or reveal anything.
 pub fn walk(root: &Path) -> Walk {
     Walk::new(Step::Visit { path: root.to_owned(), relative: PathBuf::new() })
 }
@@ -38,6 +42,20 @@ pub fn walk(root: &Path) -> Walk {
 /// Like [`walk`], but leaves out `directory` itself, which may be a link or missing.
 pub fn walk_inside(directory: &Path) -> Walk {
     Walk::new(Step::Enter { path: directory.to_owned(), relative: PathBuf::new() })
+}
+
+/// Like [`walk`], but it opens each directory from its parent, so that no program can lead it out
+/// of `directory`. A directory that vanishes before it is entered is an error.
+///
+/// The path of an entry leads through the descriptor of its parent. It is valid until the next
+/// entry is taken, and only its last component can have become a link.
+pub fn walk_beneath(directory: File) -> Walk {
+    let path = descriptor_path(&directory).join(".");
+    Walk {
+        pending: vec![(Step::Visit { path, relative: PathBuf::new() }, Some(Arc::new(directory)))],
+        parent: None,
+        is_entered: |_| true,
+    }
 }
 
 /// Creates the directories of a tree at `to`, and calls `copy` with each other entry and its new
@@ -67,7 +85,10 @@ pub fn copy_tree(
 /// The iterator of [`walk`].
 #[derive(Debug)]
 pub struct Walk {
-    pending: Vec<Step>,
+    /// In [`walk_beneath`], each step holds the directory that its path leads through.
+    pending: Vec<(Step, Option<Arc<File>>)>,
+    /// That of the current step.
+    parent: Option<Arc<File>>,
     is_entered: fn(&Path) -> bool,
 }
 
@@ -96,7 +117,7 @@ impl WalkEntry {
 
 impl Walk {
     fn new(first: Step) -> Self {
-        Self { pending: vec![first], is_entered: |_| true }
+        Self { pending: vec![(first, None)], parent: None, is_entered: |_| true }
     }
 
     /// Lists only the directories whose paths in the tree pass a test. It still visits the others.
@@ -114,16 +135,26 @@ impl Walk {
                     metadata_optional(&path)?
                 };
                 if metadata.as_ref().is_some_and(Metadata::is_dir) && (self.is_entered)(&relative) {
-                    self.pending
-                        .push(Step::Enter { path: path.clone(), relative: relative.clone() });
+                    let step = Step::Enter { path: path.clone(), relative: relative.clone() };
+                    self.pending.push((step, self.parent.clone()));
                 }
                 Ok(metadata.map(|metadata| WalkEntry { path, relative, metadata }))
             }
-            Step::Enter { path, relative } if is_too_deep(&relative) => Err(too_deep(&path)),
-            Step::Enter { path, relative } => {
+            Step::Enter { path, relative } if is_too_deep(&relative) => {
+                Err(too_deep(if self.parent.is_some() { &relative } else { &path }))
+            }
+            Step::Enter { mut path, relative } => {
+                let mut parent = None;
+                if self.parent.is_some() {
+                    let directory = open_directory(CWD, &path);
+                    let directory = directory.map_err(|error| unreadable(&relative, error))?;
+                    path = descriptor_path(&directory);
+                    parent = Some(Arc::new(directory));
+                }
                 for entry in entries(&path)? {
                     let relative = relative.join(entry.file_name());
-                    self.pending.push(Step::Visit { path: entry.path(), relative });
+                    self.pending
+                        .push((Step::Visit { path: entry.path(), relative }, parent.clone()));
                 }
                 Ok(None)
             }
@@ -136,7 +167,8 @@ impl Iterator for Walk {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            let step = self.pending.pop()?;
+            let step;
+            (step, self.parent) = self.pending.pop()?;
             if let Some(found) = self.take_step(step).transpose() {
                 return Some(found);
             }
@@ -189,6 +221,22 @@ pub(crate) mod tests {
         found.sort();
         assert_eq!(found, ["a", "a/a", "up"].map(PathBuf::from));
         assert_eq!(walk_inside(&root.path().join("missing")).count(), 0);
+    }
+
+    #[test]
+    fn a_walk_beneath_does_not_enter_a_directory_that_has_become_a_link() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        fs::create_dir_all(path("tree/a")).unwrap();
+        fs::create_dir_all(path("outside/other")).unwrap();
+
+        let mut found = walk_beneath(File::open(path("tree")).unwrap());
+        assert_eq!(found.nth(1).unwrap().unwrap().relative, Path::new("a"));
+        fs::remove_dir(path("tree/a")).unwrap();
+        std::os::unix::fs::symlink(path("outside"), path("tree/a")).unwrap();
+
+        assert_eq!(found.next().unwrap().unwrap_err().kind(), io::ErrorKind::NotADirectory);
+        assert!(found.next().is_none());
     }
 
     #[test]
