@@ -184,6 +184,9 @@ pub struct NodeDisk {
     /// Only after a refresh.
     #[prost(message, optional, tag = "5")]
     pub held_jobs: ::core::option::Option<HeldJobs>,
+    /// That of its agent, such as 0.8. Files move only between nodes of one release.
+    #[prost(string, tag = "6")]
+    pub release: ::prost::alloc::string::String,
 }
 /// The expired jobs that retention keeps until a node has said whether it has files of them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -533,22 +536,13 @@ pub struct SendFolderReply {
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub missing: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
-/// Files of the folder in which a replica runs.
+/// The folder to which the path of a question is relative.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FilesWanted {
-    /// Relative to the folder.
-    #[prost(string, tag = "1")]
-    pub path: ::prost::alloc::string::String,
-    /// The name of the file or directory in the archive.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// Only outdated clients set this, and they are refused.
-    #[prost(bool, tag = "3")]
-    pub written: bool,
-    /// Set by the coordinator: the working directory, if no folder was uploaded.
+    /// The working directory, if no folder was uploaded.
     #[prost(string, tag = "4")]
     pub directory: ::prost::alloc::string::String,
-    /// Set by the coordinator: the path is relative to the job's trial folder.
+    /// The job's trial folder is meant.
     #[prost(bool, tag = "5")]
     pub in_trial_folder: bool,
 }
@@ -1698,13 +1692,15 @@ pub mod outputs_question {
         List = 0,
         /// The answer is the SHA-256 of each file, or 32 zero bytes for one that cannot be read.
         Digest = 1,
-        /// The answer is the files as records of a tree.
-        Read = 2,
         /// Removes the path from a job that has ended. The answer is an OutputsHeader.
         Remove = 3,
         /// The answer is a JSON list of muster_outputs::in_place::Entry: what the run has written outside
         /// a private workspace.
         Written = 4,
+        /// The answer is a tree with the files, which are named by their positions.
+        Read = 5,
+        /// The answer is a tree with everything at the path.
+        ReadAll = 6,
     }
     impl Operation {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1715,9 +1711,10 @@ pub mod outputs_question {
             match self {
                 Self::List => "LIST",
                 Self::Digest => "DIGEST",
-                Self::Read => "READ",
                 Self::Remove => "REMOVE",
                 Self::Written => "WRITTEN",
+                Self::Read => "READ",
+                Self::ReadAll => "READ_ALL",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1725,9 +1722,10 @@ pub mod outputs_question {
             match value {
                 "LIST" => Some(Self::List),
                 "DIGEST" => Some(Self::Digest),
-                "READ" => Some(Self::Read),
                 "REMOVE" => Some(Self::Remove),
                 "WRITTEN" => Some(Self::Written),
+                "READ" => Some(Self::Read),
+                "READ_ALL" => Some(Self::ReadAll),
                 _ => None,
             }
         }
@@ -1821,6 +1819,9 @@ pub struct OutputsHeader {
     /// When the run has written the largest, in nanoseconds since the Unix epoch. 0 if unknown.
     #[prost(int64, tag = "11")]
     pub written_ns: i64,
+    /// The first of the run's files that were overwritten or deleted, and have no copy.
+    #[prost(string, repeated, tag = "12")]
+    pub lost: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A run in the same folder. It may have been deleted.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2633,8 +2634,9 @@ pub struct GetFilesRequest {
     /// Short name such as worker-0. Empty: the first one.
     #[prost(string, tag = "4")]
     pub replica: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "5")]
-    pub files: ::core::option::Option<FilesWanted>,
+    /// Relative to the working directory. A request without it is from an older client, and is refused.
+    #[prost(bytes = "vec", optional, tag = "6")]
+    pub path: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FilesPiece {
@@ -3684,7 +3686,7 @@ pub mod muster_client {
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "Exec"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns files from the working directory of a running or finished replica, as a tar archive.
+        /// Returns files from the working directory of a running or finished replica, as a tree.
         pub async fn get_files(
             &mut self,
             request: impl tonic::IntoRequest<super::GetFilesRequest>,
@@ -3708,7 +3710,7 @@ pub mod muster_client {
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Muster", "GetFiles"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns the nodes that may hold the outputs of a job. It is unimplemented if one of them can only send archives.
+        /// Returns the nodes that may hold the outputs of a job.
         pub async fn find_outputs(
             &mut self,
             request: impl tonic::IntoRequest<super::FindOutputsRequest>,
@@ -4428,12 +4430,12 @@ pub mod muster_server {
             >
             + std::marker::Send
             + 'static;
-        /// Returns files from the working directory of a running or finished replica, as a tar archive.
+        /// Returns files from the working directory of a running or finished replica, as a tree.
         async fn get_files(
             &self,
             request: tonic::Request<super::GetFilesRequest>,
         ) -> std::result::Result<tonic::Response<Self::GetFilesStream>, tonic::Status>;
-        /// Returns the nodes that may hold the outputs of a job. It is unimplemented if one of them can only send archives.
+        /// Returns the nodes that may hold the outputs of a job.
         async fn find_outputs(
             &self,
             request: tonic::Request<super::FindOutputsRequest>,
@@ -6537,12 +6539,15 @@ pub struct ReadAddressRequest {
     /// A model://, checkpoint:// or run:// address.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
+    /// A request without it is from an older client, and is refused.
+    #[prost(bool, tag = "3")]
+    pub reads_trees: bool,
 }
-/// A piece of a tar archive. Its one entry at the top is the file or directory, under its own name.
+/// A piece of a tree, in the encoding of muster_folders::tree.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddressPiece {
-    #[prost(bytes = "vec", tag = "1")]
-    pub data: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeModelRequest {
@@ -7825,7 +7830,7 @@ pub struct LogCall {
     #[prost(string, optional, tag = "6")]
     pub container: ::core::option::Option<::prost::alloc::string::String>,
 }
-/// The response is a tar archive as data, and then end.
+/// The response is the answer to its question as data, and then end.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FilesCall {
     #[prost(string, tag = "1")]
@@ -7843,13 +7848,12 @@ pub struct FilesCall {
     /// If set, the path is relative to this node's copy of that folder, or else to the original.
     #[prost(message, optional, tag = "6")]
     pub step_folder: ::core::option::Option<StepFolder>,
-    /// If set, the data is the answer to this question in place of an archive.
     #[prost(message, optional, tag = "7")]
     pub outputs: ::core::option::Option<OutputsQuestion>,
-    /// With outputs: whether the job runs in copies of its folder.
+    /// Whether the job runs in copies of its folder.
     #[prost(bool, tag = "8")]
     pub is_private: bool,
-    /// With outputs: the question is about this claim, not about a job.
+    /// If set, the question is about this claim, not about a job.
     #[prost(message, optional, tag = "9")]
     pub claim: ::core::option::Option<ClaimWanted>,
     /// If not 0, the job is a run in place that ended then, and a path stands for what it wrote.
@@ -8449,7 +8453,7 @@ pub mod agents_client {
                 .insert(GrpcMethod::new("muster.v1.Agents", "ExecInPeer"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns, as a tar archive, the trial folder of the job that one of this agent's ranks continues from.
+        /// Returns, as a tree, the trial folder of the job that one of this agent's ranks continues from.
         pub async fn get_parent_folder(
             &mut self,
             request: impl tonic::IntoRequest<super::ExecSource>,
@@ -8625,7 +8629,7 @@ pub mod agents_server {
             >
             + std::marker::Send
             + 'static;
-        /// Returns, as a tar archive, the trial folder of the job that one of this agent's ranks continues from.
+        /// Returns, as a tree, the trial folder of the job that one of this agent's ranks continues from.
         async fn get_parent_folder(
             &self,
             request: tonic::Request<super::ExecSource>,
@@ -13726,8 +13730,7 @@ pub mod get_blobs_request {
         /// The key of a model in an agent's cache.
         #[prost(bytes, tag = "6")]
         Model(::prost::alloc::vec::Vec<u8>),
-        /// A directory of a node, such as the folder of a pipeline step. It is one blob, requested by name. Its last chunk
-        /// holds only the digest.
+        /// A directory of a node, such as the folder of a pipeline step. It is one blob, requested by name.
         #[prost(bool, tag = "7")]
         Tree(bool),
         /// The index or parts of a data set, as one blob. It needs neither digests nor a name.

@@ -662,7 +662,7 @@ impl Client {
         }
     }
 
-    /// Starts streaming a tar archive of files from a replica's working directory.
+    /// Starts streaming the tree of files from a replica's working directory.
     ///
     /// # Errors
     /// If the files cannot be read.

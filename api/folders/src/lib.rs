@@ -4,10 +4,8 @@
 //! parts, each named by its SHA-256, so that only the parts that the receiver lacks
 //! are transferred.
 //!
-//! Directories that jobs have written move between nodes as a [`tree`] instead.
+//! All other files travel as a [`tree`], which needs no digests in advance.
 
-mod archive;
-mod archive_end;
 mod arrivals;
 pub mod base;
 mod boot_stamp;
@@ -27,11 +25,11 @@ mod serve;
 pub mod sets;
 mod settings;
 mod store;
+mod stored_tree;
 pub mod tree;
 mod unpacked;
 mod writer;
 
-pub use archive_end::check_archive_end;
 pub use arrivals::Arrivals;
 pub use cache::{FolderCache, WhenBusy};
 pub use content::Content;

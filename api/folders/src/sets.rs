@@ -14,9 +14,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use self::index::{Index, IndexBuilder, MAX_ENTRIES, MAX_INDEX_BYTES, Parts, part_ranges};
-pub use self::receive::{Access, Receiver};
+pub use self::receive::Receiver;
 pub use self::scan::{Links, Scanner};
-pub use self::send::send;
+pub use self::send::{Access, send};
 
 /// Why the files of a data set cannot be listed or transferred.
 #[derive(Debug, thiserror::Error)]

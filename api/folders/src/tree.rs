@@ -1,51 +1,74 @@
-//! Copies a directory from one node to another as one stream.
+//! Carries a file or a directory from one machine to another as one stream.
 //!
-//! Unlike a folder that is sent with a job, a tree is not hashed in advance and not stored as
-//! parts. Each side reads or writes it once, in constant memory, and the digest follows the data.
+//! A tree is a sequence of [entries](Entry), each directory before its own, and each file followed
+//! by its bytes. A [`Writer`] encodes them, [`read`] decodes them, and a [`Staging`] puts them on
+//! the disk. Nothing is hashed in advance: one digest ends the stream, and a reader must not use
+//! what it has received before then.
 //!
-//! Jobs own these directories, and the agent may be root. So both sides open each entry relative to
-//! its parent, and follow no link. The stream keeps links, modes, modification times and empty
-//! directories, and owners if the receiver is root. It leaves out sockets, pipes and devices.
+//! The stream keeps links, modes, owners, modification times and empty directories. Names are
+//! bytes. It leaves out sockets, pipes and devices. Jobs choose the names and links, and the agent
+//! may be root, so neither side follows a link.
 
+mod archive;
 pub mod chunks;
-mod files;
+mod destination;
+mod entry;
+mod read;
 mod receive;
-mod record;
-mod send;
+mod staging;
 #[cfg(test)]
 mod tests;
+mod write;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use muster_model::Release;
 use tokio::task::JoinError;
-use tonic::Status;
+use tonic::{Code, Status};
 
-pub(crate) use files::{Attributes, Missed, read_file, write_file};
-pub use receive::{Overlap, STALL_TIMEOUT, Staging, Summary};
-pub use send::{Sender, open_file, send};
+pub use archive::{Archive, for_browser};
+pub(crate) use destination::Links;
+pub use destination::is_downloaded;
+pub(crate) use entry::Missed;
+pub use entry::{Entry, Kind};
+pub use read::read;
+pub(crate) use read::read_chosen;
+pub use receive::{OnBytes, Overlap, Receiver, Summary};
+pub use staging::{Staging, require_room};
+pub use write::{Sender, Writer, open_file, send};
 
-/// Each level of a tree takes a file descriptor while it is copied.
-const MAX_DEPTH: usize = 256;
+/// How long a source may be silent. A machine that loses its power does not close its connections.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a tree could not be copied.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{}: {source}", path.display())]
-    Io { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Io(#[from] io::Error),
     #[error("{}", .0.message())]
-    Transfer(#[from] Status),
+    Transfer(Status),
     #[error("the transfer has stalled")]
     Stalled,
     #[error("the transfer ended early")]
     Incomplete,
     #[error("the data that arrived does not match its digest")]
     Damaged,
+    #[error(
+        "the two ends of this transfer run different versions of Muster; upgrade the older one to \
+         {} (an agent keeps its files if it is upgraded in place)",
+        Release::CURRENT
+    )]
+    OtherVersion,
 }
 
-impl Error {
-    fn io(path: &Path) -> impl FnOnce(io::Error) -> Self + use<'_> {
-        move |source| Self::Io { path: path.to_owned(), source }
+impl From<Status> for Error {
+    fn from(status: Status) -> Self {
+        // An agent refuses in this way the requests that its version does not know.
+        if status.code() == Code::InvalidArgument {
+            return Self::OtherVersion;
+        }
+        Self::Transfer(status)
     }
 }
 
@@ -55,6 +78,12 @@ impl From<JoinError> for Error {
     }
 }
 
-fn too_deep() -> io::Error {
-    io::Error::other(format!("folders may be nested at most {MAX_DEPTH} levels deep"))
+/// Returns the error of a stream that ends early.
+fn incomplete() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, Error::Incomplete)
+}
+
+/// Returns the error of a stream that has other bytes than its writer can have sent.
+fn damaged() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, Error::Damaged)
 }

@@ -18,8 +18,8 @@ pub mod versions;
 pub use class::{CACHE_MARKERS, Class, RESTART_COPIES, is_bookkeeping};
 pub use deletions::{DELETIONS_DIR, Deletion};
 pub use listing::{
-    Area, Combined, Held, Location, NodeListing, OUTSIDE_SUFFIX, Output, PARENT_FOLDER, TMP_FOLDER,
-    combine, is_missed,
+    Area, Combined, Held, Location, NodeListing, Output, PARENT_FOLDER, TMP_FOLDER, combine,
+    is_missed,
 };
 pub use placement::{Rivals, place};
 pub use user_file::{UserFile, UserFileKind};

@@ -12,9 +12,6 @@ use crate::versions::{Absorbed, Kind, Version};
 pub const PARENT_FOLDER: &str = "parent-folder";
 /// The name for what replicas left in their private `/tmp`. It has a folder for each replica.
 pub const TMP_FOLDER: &str = "private-tmp";
-/// Follows a replica's name in the folder of [`TMP_FOLDER`] that has what a repetition wrote to its
-/// run's paths outside the project.
-pub const OUTSIDE_SUFFIX: &str = "-outside";
 
 /// The places in which a node keeps the files of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -56,7 +56,7 @@ pub type CallOutputs = BoxStream<'static, Result<CallOutput, CallError>>;
 pub enum Call {
     /// Yields [`CallOutput::Lines`].
     Log(wire::LogCall),
-    /// Yields a tar archive as [`CallOutput::Data`].
+    /// Yields the answer to a question about files as [`CallOutput::Data`].
     Files(wire::FilesCall),
     /// Yields the points of curves as [`CallOutput::Data`].
     Points(wire::PointsCall),
@@ -214,7 +214,7 @@ impl AgentCalls {
         self.pending.lock().retain(|_, call| !Arc::ptr_eq(&call.session, session));
     }
 
-    /// Returns how many logs and archives are being read.
+    /// Returns how many logs and files are being read.
     pub fn download_count(&self) -> usize {
         self.pending.lock().values().filter(|call| call.is_download).count()
     }

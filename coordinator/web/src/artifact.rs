@@ -6,48 +6,28 @@
 
 mod nodes;
 
-use std::sync::Arc;
-use std::{fmt, io};
+use std::io;
+use std::path::{Path, PathBuf};
 
-use axum::body::{Body, Bytes};
-use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use axum::body::Body;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderValue, header};
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::response::{self, HttpResponse, driver_status};
 use muster_apiserver::{BucketError, Caller, RestContext};
 use muster_buckets::{Location, Object};
 use muster_controllers::run_progress;
-use muster_driver::Clock;
+use muster_folders::tree::chunks::{ByteStream, ChunkReader, produce, read_stream};
+use muster_folders::tree::{self, Entry, Kind, Writer};
 use muster_model::{Namespace, Uid};
 use muster_pipelines::{Artifact, TaskProgress, in_bucket};
 
 use self::nodes::NodeRequest;
 use super::subject::{Result, Subject, not_found};
 
-const TAR_BLOCK: usize = 512;
-/// The name of a folder in its archive. It is short, so that its entry is the archive's first
-/// block.
+/// The name of a folder in its archive.
 const ARCHIVE_ROOT: &str = "artifact";
 const MAX_BUCKET_OBJECTS: usize = 10_000;
-
-pub(super) type Chunks = BoxStream<'static, io::Result<Bytes>>;
-
-/// The bytes of an artifact.
-pub enum Content {
-    File {
-        size: u64,
-        chunks: Chunks,
-    },
-    /// A tar archive with one top-level folder.
-    Archive(Chunks),
-}
-
-impl fmt::Debug for Content {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Content").finish_non_exhaustive()
-    }
-}
 
 /// Returns whether the caller may read artifacts of a run. Steps decide what they put there, as
 /// with their logs, so the same permission applies.
@@ -81,10 +61,15 @@ pub(super) async fn open(
     });
     let (task, uri) = found.ok_or_else(|| not_found("The run has no such artifact."))?;
 
-    Ok(respond(read(context, caller, &run.namespace, task, uri).await?))
+    let tree = read(context, caller, &run.namespace, task, uri).await?;
+    respond(tree, Path::new(ARCHIVE_ROOT)).await.map_err(|error| unreadable(uri, &error))
 }
 
-/// Starts to read the artifact at `uri` that a task has written.
+fn unreadable(uri: &str, error: &io::Error) -> ApiStatus {
+    not_found(format!("{uri} cannot be read: {error}"))
+}
+
+/// Starts to read the artifact at `uri` that a task has written, as a tree.
 ///
 /// # Errors
 /// If it is missing, or its step ran as an account that the caller may not use.
@@ -94,9 +79,9 @@ pub async fn read(
     namespace: &Namespace,
     task: &TaskProgress,
     uri: &str,
-) -> Result<Content> {
+) -> Result<ByteStream> {
     let state = context.driver.applied();
-    let content = if in_bucket(uri) {
+    if in_bucket(uri) {
         let opened = context.buckets.open(&state, namespace.as_str(), uri);
         let location = opened.map_err(|error| match error {
             BucketError::Secret(_) => {
@@ -104,34 +89,32 @@ pub async fn read(
             }
             BucketError::Settings(_) => not_found(error.to_string()),
         })?;
-        read_bucket(location, uri).await
+        read_bucket(location, uri).await.map_err(|error| unreadable(uri, &error))
     } else {
         let id = task.step.as_ref().and_then(|step| state.job_by_uid(&Uid(step.0.clone())));
         let job = id.and_then(|id| state.job(id)).filter(|job| job.key.namespace == *namespace);
         let request = NodeRequest { context, state: &state, caller, namespace, uri };
-        let archive = match job {
-            Some(job) => request.read(job).await?,
-            None => request.read_reused(task).await?,
-        };
-        unpack_single_file(archive).await
-    };
-
-    content.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))
-}
-
-pub(super) fn respond(content: Content) -> HttpResponse {
-    match content {
-        Content::File { size, chunks } => {
-            let mut response = attachment("application/octet-stream", chunks);
-            response.headers_mut().insert(header::CONTENT_LENGTH, size.into());
-            response
+        match job {
+            Some(job) => request.read(job).await,
+            None => request.read_reused(task).await,
         }
-        Content::Archive(chunks) => attachment("application/x-tar", chunks),
     }
 }
 
+/// Serves the top of a tree if that is a file, and else an archive with a folder of this name.
+pub(super) async fn respond(tree: ByteStream, name: &Path) -> io::Result<HttpResponse> {
+    let (mut chunks, mut size) = tree::for_browser(tree, name.to_owned());
+    let first = chunks.try_next().await?;
+    let chunks = stream::iter(first.map(Ok)).chain(chunks).boxed();
+    let Ok(size) = size.try_recv() else { return Ok(attachment("application/x-tar", chunks)) };
+
+    let mut response = attachment("application/octet-stream", chunks);
+    response.headers_mut().insert(header::CONTENT_LENGTH, size.into());
+    Ok(response)
+}
+
 /// Returns a download. Its type must not be one that a browser would run.
-pub(super) fn attachment(content_type: &'static str, chunks: Chunks) -> HttpResponse {
+fn attachment(content_type: &'static str, chunks: ByteStream) -> HttpResponse {
     let mut response =
         response::bytes(200, content_type, Vec::new()).map(|_| Body::from_stream(chunks));
     let disposition = HeaderValue::from_static("attachment");
@@ -139,39 +122,16 @@ pub(super) fn attachment(content_type: &'static str, chunks: Chunks) -> HttpResp
     response
 }
 
-/// Returns the file that an archive consists of, or else the archive itself.
-pub(super) async fn unpack_single_file(mut archive: Chunks) -> io::Result<Content> {
-    let mut start: Vec<u8> = Vec::new();
-    while start.len() < TAR_BLOCK {
-        start.extend(archive.try_next().await?.ok_or(io::ErrorKind::UnexpectedEof)?);
-    }
-    if start[..TAR_BLOCK] == [0; TAR_BLOCK] {
-        return Err(io::Error::other("it is neither a file nor a folder"));
-    }
-    let header = tar::Header::from_byte_slice(&start[..TAR_BLOCK]);
-    let size = if header.entry_type().is_file() { header.entry_size().ok() } else { None };
-    let start = Bytes::from(start).slice(size.map_or(0, |_| TAR_BLOCK)..);
-    let chunks = stream::iter([Ok(start)]).chain(archive).boxed();
-    let Some(size) = size else { return Ok(Content::Archive(chunks)) };
-    let mut remaining = size;
-    let chunks = chunks.map_ok(move |chunk| {
-        let length = remaining.min(chunk.len() as u64);
-        remaining -= length;
-        chunk.slice(..length as usize)
-    });
-    Ok(Content::File { size, chunks: chunks.boxed() })
-}
-
 /// Users choose the endpoint, and must not read other HTTP services through the coordinator. Only a
 /// response with an ETag, which every object store sends, is passed on.
-async fn read_object(location: &Location, object: &Object) -> io::Result<Chunks> {
+async fn read_object(location: &Location, object: &Object) -> io::Result<ByteStream> {
     let tag = object.tag.clone().ok_or_else(|| io::Error::other("the server sent no ETag"))?;
     let body = location.read_from(&object.key, Some(tag), 0).await.map_err(io::Error::other)?;
     let chunks = body.chunks;
     Ok(chunks.map_err(io::Error::other).boxed())
 }
 
-async fn read_bucket(location: Location, uri: &str) -> io::Result<Content> {
+async fn read_bucket(location: Location, uri: &str) -> io::Result<ByteStream> {
     let objects = location.objects(MAX_BUCKET_OBJECTS + 1).await.map_err(io::Error::other)?;
     if objects.len() > MAX_BUCKET_OBJECTS {
         let message = format!("it has more than {MAX_BUCKET_OBJECTS} files; use an S3 client");
@@ -179,57 +139,21 @@ async fn read_bucket(location: Location, uri: &str) -> io::Result<Content> {
     }
     // The key follows the scheme, an empty part and the bucket.
     let key = uri.splitn(4, '/').nth(3).unwrap_or_default();
-    match &objects[..] {
+    let is_file = match &objects[..] {
         [] => return Err(io::Error::other("it is not there")),
-        [object] if object.key == key => {
-            let chunks = read_object(&location, object).await?;
-            return Ok(Content::File { size: object.size, chunks });
+        [object] => object.key == key,
+        _ => false,
+    };
+
+    Ok(produce(move |output| async move {
+        // This only fills the buffer of the output, so it does not block.
+        let mut writer = Box::new(Writer::new(output)?);
+        for object in objects {
+            let path = if is_file { PathBuf::new() } else { PathBuf::from(&object.name) };
+            let entry = Entry::new(path, Kind::File { size: object.size }, 0o644);
+            let add = move |content: &mut ChunkReader| writer.add(&entry, content).map(|()| writer);
+            writer = read_stream(read_object(&location, &object).await?, add).await??;
         }
-        _ => {}
-    }
-    let location = Arc::new(location);
-    let entries = stream::iter(objects).then(move |object| {
-        let location = Arc::clone(&location);
-        async move {
-            let chunks = read_object(&location, &object).await?;
-            let header = stream::iter([tar_header(&object.name, object.size)]);
-            let padding = object.size.next_multiple_of(TAR_BLOCK as u64) - object.size;
-            let entry = header.chain(chunks).chain(zeros(padding as usize));
-            Ok::<Chunks, io::Error>(entry.boxed())
-        }
-    });
-    Ok(Content::Archive(entries.try_flatten().chain(zeros(2 * TAR_BLOCK)).boxed()))
-}
-
-/// Returns the blocks that precede a file in an archive. A long name needs several.
-fn tar_header(name: &str, size: u64) -> io::Result<Bytes> {
-    let mut header = tar::Header::new_gnu();
-    header.set_size(size);
-    header.set_mode(0o644);
-    header.set_mtime(Clock.now().0 / 1000);
-    let mut builder = tar::Builder::new(Vec::new());
-    builder.append_data(&mut header, format!("{ARCHIVE_ROOT}/{name}"), io::empty())?;
-    Ok(std::mem::take(builder.get_mut()).into())
-}
-
-fn zeros(count: usize) -> Chunks {
-    stream::iter([Ok(Bytes::from(vec![0; count]))]).boxed()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_single_file_is_unpacked_however_its_archive_is_split() {
-        let mut archive = tar_header("model", 700).unwrap().to_vec();
-        archive.extend([7; 700].into_iter().chain([0; 324 + 1024]));
-        for chunk_size in [1, 511, 512, 513, 4096] {
-            let chunks: Vec<_> = archive.chunks(chunk_size).map(Bytes::copy_from_slice).collect();
-            let content = unpack_single_file(stream::iter(chunks).map(Ok).boxed()).await.unwrap();
-            let Content::File { size, chunks } = content else { panic!("it is a file") };
-            let chunks: Vec<Bytes> = chunks.try_collect().await.unwrap();
-            assert_eq!((size, chunks.concat()), (700, vec![7; 700]));
-        }
-    }
+        tokio::task::spawn_blocking(move || writer.finish()).await?
+    }))
 }

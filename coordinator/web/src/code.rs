@@ -1,6 +1,5 @@
 //! Serves the recorded code of a run as an archive.
 
-use std::io;
 use std::path::Path;
 
 use axum::body::Bytes;
@@ -12,7 +11,7 @@ use muster_folders::Store;
 use muster_folders::tree::chunks::write_stream;
 use muster_run_records::access::{readable_code, require_access};
 
-use super::artifact::attachment;
+use super::artifact;
 use super::subject::{Result, Subject, internal, not_found};
 
 /// The folder of the archive that has the files.
@@ -37,12 +36,7 @@ pub(super) async fn open(
     code.digest(&subject.name).map_err(|error| not_found(error.to_string()))?;
     let list = list.ok_or_else(|| subject.missing())?;
 
-    let archive = write_stream(
-        |data| Ok(Bytes::from(data)),
-        move |output| {
-            let written = store.write_archive(&list, Path::new(""), Path::new(FOLDER), output);
-            written.map_err(io::Error::other)
-        },
-    );
-    Ok(attachment("application/x-tar", archive.boxed()))
+    let write = move |output| store.write_tree(&list, Path::new(""), output);
+    let tree = write_stream(|data| Ok(Bytes::from(data)), write);
+    artifact::respond(tree.boxed(), Path::new(FOLDER)).await.map_err(internal)
 }

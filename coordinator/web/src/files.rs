@@ -16,7 +16,8 @@ use muster_apiserver::response::{HttpResponse, driver_status};
 use muster_apiserver::{Caller, audit};
 use muster_folders::outputs::Listing;
 use muster_folders::sets::Index;
-use muster_folders::tree::chunks::{ChunkReader, read_stream, write_stream};
+use muster_folders::tree::Writer;
+use muster_folders::tree::chunks::{ByteStream, ChunkReader, read_stream, write_stream};
 use muster_folders::{Digest, Entry, EntryKind, List};
 use muster_model::{AccessRole, Namespace};
 use muster_proto::v1::{DataSetId, DataSetPiece, DataSetRead};
@@ -27,7 +28,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 
-use super::artifact::{self, Chunks};
+use super::artifact;
 use super::routes::WebService;
 use super::subject::{Result, Subject, not_found};
 use super::view::Rows;
@@ -35,7 +36,7 @@ use super::{models, outputs, volumes};
 
 /// Limits the index of a data set in the coordinator's memory. It fits about 700,000 files.
 const MAX_INDEX_BYTES: usize = 64 << 20;
-/// The name of a directory in its archive. It is short, so that its entry is the first block.
+/// The name of a directory in its archive.
 const ARCHIVE_ROOT: &str = "files";
 
 /// Limits the memory of downloads, which hold the index of a data set for as long as their clients
@@ -137,7 +138,11 @@ async fn list_volume(
     }
 }
 
-async fn read_data_set(web: &WebService, id: &DataSetId, parts: Option<Vec<u8>>) -> Result<Chunks> {
+async fn read_data_set(
+    web: &WebService,
+    id: &DataSetId,
+    parts: Option<Vec<u8>>,
+) -> Result<ByteStream> {
     let state = web.context.driver.applied();
     let request = DataSetRead { id: Some(id.clone()), parts };
     let pieces = (web.read_data_set)(&web.context.calls, &state, request).await;
@@ -282,11 +287,11 @@ pub(super) async fn open(web: &WebService, caller: &Caller, query: &Query) -> Re
     let root = Path::new(ARCHIVE_ROOT);
     let chunk: fn(Vec<u8>) -> io::Result<Bytes> = |data| Ok(data.into());
 
-    let archive = match source {
-        Source::Volume { listing, .. } => return outputs::respond(listing, root),
+    let tree = match source {
+        Source::Volume { listing, .. } => return outputs::respond(listing, root).await,
         Source::Model(list) => {
             let store = web.folders.clone();
-            write_stream(chunk, move |output| store.write_archive(&list, &path, root, output))
+            write_stream(chunk, move |output| store.write_tree(&list, &path, output))
         }
         Source::DataSet(id, index) => {
             let selecting = spawn_blocking(move || {
@@ -297,12 +302,14 @@ pub(super) async fn open(web: &WebService, caller: &Caller, query: &Query) -> Re
             let parts = read_data_set(web, &id, Some(parts.0)).await?;
             write_stream(chunk, move |output| {
                 let _permit = permit;
-                let write =
-                    move |input: &mut ChunkReader| index.write_archive(input, &path, root, output);
+                let write = move |input: &mut ChunkReader| {
+                    Writer::with(output, |writer| {
+                        index.read_tree(input, &path, |it, data| writer.add(it, data))
+                    })
+                };
                 Handle::current().block_on(read_stream(parts, write))?
             })
         }
     };
-    let content = artifact::unpack_single_file(archive.boxed()).await;
-    content.map(artifact::respond).map_err(unreadable)
+    artifact::respond(tree.boxed(), root).await.map_err(unreadable)
 }

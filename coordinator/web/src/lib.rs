@@ -44,7 +44,7 @@ mod utilization;
 mod view;
 mod volumes;
 
-pub use artifact::{Content as ArtifactContent, read as read_artifact};
+pub use artifact::read as read_artifact;
 pub use browser::BrowserGuard;
 pub use files::DataSetReader;
 use muster_apiserver::subject;

@@ -15,7 +15,7 @@ use muster_state::{Job, State};
 use serde_json::json;
 use tokio::sync::Semaphore;
 
-use super::artifact::attachment;
+use super::artifact;
 use super::subject::{Result, Subject, not_found};
 
 /// The page shows this many files, and only the totals of a longer listing.
@@ -101,14 +101,15 @@ pub(super) async fn open(
     let nodes = find_nodes(context, &state, job)?.with_files_in_place();
     let failure = |error: outputs::Error| not_found(error.to_string());
     let path = query.get("path").map(Path::new);
-    let _permit = LISTINGS.acquire().await;
+    let permit = LISTINGS.acquire().await;
     let listing = match path {
         Some(path) => nodes.list_path(path).await.map_err(failure)?,
         None => nodes.list().await,
     };
     let name = path.and_then(Path::file_name).unwrap_or("outputs".as_ref());
     let warning = listing.submitted_warning();
-    let mut response = respond(listing, Path::new(name))?;
+    drop(permit);
+    let mut response = respond(listing, Path::new(name)).await?;
     // The warning quotes its path, so it has no control characters that a header would refuse.
     if let Some(Ok(warning)) = warning.map(|text| HeaderValue::from_bytes(text.as_bytes())) {
         response.headers_mut().insert(WARNING_HEADER, warning);
@@ -117,12 +118,11 @@ pub(super) async fn open(
 }
 
 /// Serves the one file of a listing, or else an archive with a directory of this name.
-pub(super) fn respond(listing: Listing, name: &Path) -> Result<HttpResponse> {
+pub(super) async fn respond(mut listing: Listing, name: &Path) -> Result<HttpResponse> {
     listing.require_complete().map_err(|error| not_found(error.to_string()))?;
-
-    // The length is left out, because the file may grow before it is read.
     if listing.is_single_file() {
-        return Ok(attachment("application/octet-stream", listing.into_content()));
+        listing.outputs.truncate(1);
     }
-    Ok(attachment("application/x-tar", listing.into_archive(name.into(), Rivals::Keep)))
+    let response = artifact::respond(listing.into_tree(Rivals::Keep), name).await;
+    response.map_err(|error| not_found(error.to_string()))
 }

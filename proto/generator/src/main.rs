@@ -37,6 +37,7 @@ const SHARED_BYTES: &[&str] = &[
     ".muster.v1.ExecOutput.stdout",
     ".muster.v1.ExecOutput.stderr",
     ".muster.v1.FilesPiece.data",
+    ".muster.v1.AddressPiece.data",
     ".muster.v1.BlobChunk.data",
     ".muster.v1.DataSetPiece.data",
     ".muster.v1.FolderPart.data",

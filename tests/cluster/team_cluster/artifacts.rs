@@ -289,7 +289,7 @@ fn artifacts_travel_from_the_default_root_of_nodes_that_do_not_isolate_users() {
 
 #[test]
 #[ignore = "long: starts a cluster of its own"]
-fn the_cached_artifacts_of_a_deleted_run_travel_whole_or_not_at_all_and_outlive_a_drain() {
+fn the_cached_artifacts_of_a_deleted_run_travel_whole_and_outlive_a_drain() {
     let Some(mut cluster) = up(&["--capacity=cpu=1"]) else { return };
     let pipeline = ShellPipeline::new("gangs")
         .step("whole", &[], r#"echo 42 > "$0""#)
@@ -306,7 +306,8 @@ fn the_cached_artifacts_of_a_deleted_run_travel_whole_or_not_at_all_and_outlive_
     run(&cluster, "delete pipelinerun first");
     run(&cluster, "cp run://second/whole/out whole");
     assert_eq!(cluster.read("whole"), "42\n");
-    assert_eq!(cluster.muster(&["cp", "run://second/shards/out", "shards"]).code, 3);
+    run(&cluster, "cp run://second/shards/out shards");
+    assert_eq!(cluster.shell("ls shards").ok().stdout, "0\n1\n");
 
     let read = |name, artifact: &Value| {
         let pipeline = ShellPipeline::new("imports")
@@ -316,8 +317,8 @@ fn the_cached_artifacts_of_a_deleted_run_travel_whole_or_not_at_all_and_outlive_
         start(&cluster, name, &pipeline, &[])
     };
     read("third", &whole).ok();
-    let failed = read("fourth", &shards);
-    assert!(failed.code == 1 && failed.stdout.contains("a different part of it"), "{failed:?}");
+    read("fourth", &shards).ok();
+    assert_eq!(output(&cluster, "fourth", "read"), "0\n1");
 
     cluster.admin(&["nodes", "drain", "node-2", "--move-data"]).ok();
     cluster.machines.kill(NODE_2);
@@ -388,7 +389,7 @@ fn the_artifacts_of_a_lost_node_come_from_a_copy_or_are_missing_and_computed_aga
             .on(node)
             .step("single", &[], &format!("{write}; true"))
             .on(node)
-            .step("read", &["copied"], r#"cat "$1""#)
+            .step("read", &["copied"], r#"cp "$1" "$0""#)
             .on("node-2")
     };
     start(&cluster, "first", &pipeline("node-1"), &[]).ok();
@@ -430,7 +431,7 @@ fn an_artifact_of_many_files_arrives_whole_although_its_source_is_killed_on_the_
         .on("node-2");
     start(&cluster, "it", &pipeline, &["--detach"]).ok();
 
-    let has_begun = || !copies_on(&cluster, NODE_2, ".files.partial-*").is_empty();
+    let has_begun = || !copies_on(&cluster, NODE_2, ".muster-cp-*").is_empty();
     until("the transfer has begun", || has_begun().then_some(()));
     cluster.machines.signal(NODE_1, Signal::STOP);
     assert_eq!(transfers_to(&cluster, NODE_2), 0, "the transfer was over too soon");
@@ -442,7 +443,7 @@ fn an_artifact_of_many_files_arrives_whole_although_its_source_is_killed_on_the_
 
     run(&cluster, "pipeline follow it");
     assert_eq!(output(&cluster, "it", "count"), "100000\n100000");
-    assert_eq!(copies_on(&cluster, NODE_2, ".files.partial-*"), "");
+    assert_eq!(copies_on(&cluster, NODE_2, ".muster-cp-*"), "");
 }
 
 #[test]

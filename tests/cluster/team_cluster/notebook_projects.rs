@@ -108,7 +108,7 @@ fn a_large_copy_survives_a_restart_and_an_interrupted_one_changes_nothing() {
 
     let script = format!(
         "{} cp lab:huge large &
-        until test -s .muster-cp-*/huge; do sleep 0.1; done
+        until test -s .muster-cp-*/data; do sleep 0.1; done
         kill $!; wait $! || ls -A",
         muster_binary().display()
     );

@@ -62,7 +62,7 @@ pub trait Sources: Send + Sync + 'static {
         None
     }
 
-    /// Writes a tar archive of the trial folder that a replica starts from to `archive`. It is
+    /// Copies the trial folder that a replica starts from to the empty directory `to`. It is
     /// called on a thread that may block.
     ///
     /// # Errors
@@ -70,7 +70,7 @@ pub trait Sources: Send + Sync + 'static {
     fn fetch_parent_folder(
         &self,
         _spec: &LaunchSpec,
-        _archive: &mut std::fs::File,
+        _to: &std::path::Path,
     ) -> Result<(), Failure> {
         Err(Failure::permanent("this agent cannot fetch folders"))
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
-use std::io::{self, Seek as _};
+use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -56,7 +56,6 @@ fn fill(
 ) -> Result<(), Failure> {
     let failed = |error: io::Error| Failure::transient(format!("{}: {error}", folder.display()));
     let staging = folder.with_extension("new");
-    // The name of the archive's top entry.
     let staged = staging.join("folder");
 
     // The job's folders are removed together with its logs.
@@ -66,8 +65,7 @@ fn fill(
         .map_err(failed)?;
 
     if spec.role.pod.options().parent_job().is_some() {
-        let mut file = tempfile::tempfile_in(&staging).map_err(failed)?;
-        shared.sources.fetch_parent_folder(spec, &mut file).map_err(|error| Failure {
+        shared.sources.fetch_parent_folder(spec, &staged).map_err(|error| Failure {
             reason: format!(
                 "the checkpoints of the parent trial cannot be copied: {}",
                 error.reason
@@ -75,12 +73,6 @@ fn fill(
             permanent: error.permanent,
             cause: None,
         })?;
-        file.rewind().map_err(failed)?;
-        let mut archive = tar::Archive::new(io::BufReader::new(file));
-        // A container that runs as its image's user must be able to replace its parent's files.
-        archive.set_preserve_ownerships(rustix::process::geteuid().is_root());
-        archive.unpack(&staging).map_err(failed)?;
-        muster_folders::check_archive_end(archive.into_inner()).map_err(failed)?;
     }
 
     fs::set_permissions(&staged, Permissions::from_mode(0o777))

@@ -197,9 +197,7 @@ fn execute(task: Task) -> Result<Value, Error> {
             Value::Null
         }
         Task::Receive { to } => {
-            archive::unpack_tar(io::stdin().lock(), &Folder::new(to), u64::MAX)?;
-            // The agent expects all that it sends to be read.
-            io::copy(&mut io::stdin().lock(), &mut io::sink())?;
+            archive::unpack_tree(&mut io::stdin().lock(), &Folder::new(to))?;
             Value::Null
         }
         Task::Inspect { path, format } => json!(inspect::inspect(&path, format)?),

@@ -1,26 +1,26 @@
-//! Passes a cached model to another node, as one tar archive.
+//! Passes a cached model to another node, as a tree.
 //!
-//! Empty chunks say that the sender is still fetching the model itself. The last chunk has no data,
-//! but the digest of the archive.
+//! Empty chunks say that the sender is still fetching the model itself.
 
-use std::io::{self, BufWriter, Write};
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use muster_blobs::{BlobChunk, BlobRequest, Chunks, Collection, Digest, Hasher, Selection, Source};
-use tokio::sync::mpsc;
+use muster_blobs::{BlobChunk, BlobRequest, Chunks, Collection, Digest, Selection, Source};
+use muster_folders::tree::{self, STALL_TIMEOUT};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use crate::store::{CacheLock, Store};
+use crate::store::Store;
 
-const ARCHIVE_FILE: &str = "files.tar";
-const CHUNK_BYTES: usize = 1 << 20;
+/// The name of a model's one blob. Versions that encode it otherwise ask for another.
+const BLOB_NAME: &str = "tree";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a request waits for this node to start fetching, since the other one may be ahead.
 const FETCH_START_TIMEOUT: Duration = Duration::from_secs(3);
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tonic::async_trait]
 impl Source for Store {
@@ -28,6 +28,9 @@ impl Source for Store {
         let Collection::Model(key) = request.collection else {
             return Err(Status::invalid_argument("request a model"));
         };
+        if request.selection != Selection::Name(BLOB_NAME.to_owned()) {
+            return Err(Status::invalid_argument(tree::Error::OtherVersion.to_string()));
+        }
         let deadline = Instant::now() + FETCH_START_TIMEOUT;
         let parts = stream::unfold(Some(self.clone()), move |store| async move {
             let store = store?;
@@ -36,7 +39,10 @@ impl Source for Store {
             let one = |item: Result<BlobChunk, Status>| stream::iter([item]).boxed();
             let lease = store.lease(key).or_else(|| Some(store.lease_recorded(key)?.0));
             Some(match lease {
-                Some(lease) => (archive(lease), None),
+                Some(lease) => (
+                    tree::send(move |sender| sender.write(File::open(lease.files())?.as_fd())),
+                    None,
+                ),
                 None if is_expected => {
                     sleep(POLL_INTERVAL).await;
                     (one(Ok(BlobChunk::default())), Some(store))
@@ -48,62 +54,21 @@ impl Source for Store {
     }
 }
 
-struct ChunkWriter {
-    chunks: mpsc::Sender<BlobChunk>,
-    hasher: Hasher,
-}
-
-impl Write for ChunkWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.hasher.update(bytes);
-        let chunk = BlobChunk { data: bytes.to_vec().into(), ..BlobChunk::default() };
-        self.chunks.blocking_send(chunk).map_err(|_| io::ErrorKind::BrokenPipe)?;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-fn archive(lease: CacheLock) -> Chunks {
-    let (chunks, receiver) = mpsc::channel(4);
-    // After an error the digest is missing, which tells the receiver.
-    std::thread::spawn(move || -> Option<()> {
-        let lease = lease;
-        let writer = ChunkWriter { chunks, hasher: Hasher::default() };
-        let mut builder = tar::Builder::new(BufWriter::with_capacity(CHUNK_BYTES, writer));
-        builder.follow_symlinks(false);
-        builder.append_dir_all(".", &lease.files).ok()?;
-        let ChunkWriter { chunks, hasher } = builder.into_inner().ok()?.into_inner().ok()?;
-        let last = BlobChunk { digest: hasher.finish().to_bytes(), ..BlobChunk::default() };
-        chunks.blocking_send(last).ok()
-    });
-    let chunks = stream::unfold(receiver, |mut receiver| async move {
-        let chunk = receiver.recv().await?;
-        Some((Ok::<_, Status>(chunk), receiver))
-    });
-    chunks.boxed()
-}
-
-/// Writes another node's archive of a model to `output`. Returns `None` unless all of it arrived.
+/// Writes another node's tree of a model to `output`. Returns `None` if the stream breaks.
 pub(crate) async fn receive(
     peer: &dyn Source,
     key: Digest,
     mut output: impl Write,
     is_abandoned: &AtomicBool,
 ) -> Option<()> {
-    let selection = Selection::Name(ARCHIVE_FILE.to_owned());
+    let selection = Selection::Name(BLOB_NAME.to_owned());
     let request = BlobRequest { collection: Collection::Model(key), selection, offset: 0 };
-    let mut chunks = timeout(IDLE_TIMEOUT, peer.get(request)).await.ok()?.ok()?;
-    let mut hasher = Hasher::default();
+    let mut chunks = timeout(STALL_TIMEOUT, peer.get(request)).await.ok()?.ok()?;
     while !is_abandoned.load(Ordering::Relaxed) {
-        let chunk = timeout(IDLE_TIMEOUT, chunks.next()).await.ok()??.ok()?;
-        if let Some(digest) = Digest::from_bytes(&chunk.digest) {
-            return (digest == hasher.finish()).then_some(());
-        }
-        hasher.update(&chunk.data);
-        output.write_all(&chunk.data).ok()?;
+        let Some(chunk) = timeout(STALL_TIMEOUT, chunks.next()).await.ok()? else {
+            return Some(());
+        };
+        output.write_all(&chunk.ok()?.data).ok()?;
     }
     None
 }

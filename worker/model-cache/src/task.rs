@@ -27,7 +27,7 @@ pub(crate) enum Task {
     /// Copies a local file or folder, or unpacks a local archive. A working directory loses what
     /// is no part of a model.
     Copy { path: PathBuf, is_working_directory: bool, to: Destination },
-    /// Unpacks the tar archive that follows on standard input.
+    /// Unpacks the tree that follows on standard input.
     Receive { to: Destination },
     /// Answered with a [`crate::inspect::Inspection`]. Without a format, the files decide.
     Inspect { path: PathBuf, format: Option<Format> },

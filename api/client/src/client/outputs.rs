@@ -29,7 +29,7 @@ impl Client {
         })
     }
 
-    /// Starts streaming a tar archive of a model's version, a checkpoint or an artifact.
+    /// Starts streaming the tree of a model's version, a checkpoint or an artifact.
     ///
     /// # Errors
     /// If it does not exist, or its files cannot be read.

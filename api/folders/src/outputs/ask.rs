@@ -5,16 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::BoxStream;
 use muster_outputs::Location;
 use muster_proto::v1 as wire;
 use muster_proto::v1::outputs_question::Operation;
-use prost::bytes::Bytes;
 
 use super::Gap;
 use super::wire::{encode_location, encode_path};
 use crate::tree::STALL_TIMEOUT;
-use crate::tree::chunks::{ChunkReader, read_stream, with_stall_timeout};
+use crate::tree::chunks::{ByteStream, ChunkReader, read_stream, with_stall_timeout};
 
 /// Keeps a question far below the limit of a message, which shares a session with heartbeats.
 const MAX_QUESTION_BYTES: usize = 256 << 10;
@@ -24,7 +22,13 @@ pub const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
 pub const DIGEST_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The bytes of an answer. The stream ends with an error unless it is complete.
-pub type Answer = BoxStream<'static, io::Result<Bytes>>;
+pub type Answer = ByteStream;
+
+/// Returns the question whose answer is the [tree](crate::tree) at a path of one node.
+pub fn read_all(path: &Path) -> wire::OutputsQuestion {
+    let operation = Operation::ReadAll.into();
+    wire::OutputsQuestion { operation, path: Some(encode_path(path)), ..Default::default() }
+}
 
 /// The way to a node that has files of one job.
 pub trait Holder: Send + Sync {
@@ -68,7 +72,7 @@ impl Node {
         let patience = match operation {
             Operation::List | Operation::Remove | Operation::Written => SEARCH_TIMEOUT,
             Operation::Digest => DIGEST_TIMEOUT,
-            Operation::Read => STALL_TIMEOUT,
+            Operation::Read | Operation::ReadAll => STALL_TIMEOUT,
         };
         let answer = self.holder.ask(wire::OutputsQuestion {
             operation: operation.into(),

@@ -1,42 +1,34 @@
 //! Copies the outputs of a listing to this machine. Only what the destination lacks is transferred.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File, Permissions};
-use std::io;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::{Path, PathBuf};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, BufRead};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
 use muster_blobs::Digest;
-use muster_disk::human_size;
 use muster_outputs::versions::Kind;
-use muster_outputs::{Output, Rivals, is_bookkeeping};
+use muster_outputs::{Rivals, is_bookkeeping};
 use muster_proto::v1::outputs_question::Operation;
 use tokio::task::spawn_blocking;
 
 use super::ask::Failure;
-use super::destination::{Links, StagingDirectory, create_file, mark_downloaded_link};
 use super::listing::{Listing, MAX_CONCURRENT_QUESTIONS};
-use super::{Error, Gap, join, with_path};
+use super::{Error, Gap, entry_without_content, join};
 use crate::tree::chunks::ChunkReader;
-use crate::tree::{self, Missed};
+use crate::tree::{self, Links, Missed, OnBytes, Staging, require_room};
 
 /// How often a file is read if it changes meanwhile.
 const MAX_ATTEMPTS: usize = 3;
-
-/// The types of ext4, XFS and tmpfs. Others may compress, or only estimate their free space.
-const EXACT_FILE_SYSTEMS: [rustix::fs::FsWord; 3] = [0xEF53, 0x5846_5342, 0x0102_1994];
 
 /// A download of a listing.
 pub struct Download {
     /// The absolute path that the listing's directory or file gets.
     pub to: PathBuf,
     pub rivals: Rivals,
-    /// A directory from an earlier download, whose equal files are copied instead of transferred.
-    pub earlier: Option<PathBuf>,
-    /// Gets the length of each piece that arrives.
-    pub on_bytes: Arc<dyn Fn(usize) + Send + Sync>,
+    pub on_bytes: OnBytes,
 }
 
 /// The result of a download.
@@ -77,29 +69,26 @@ impl Download {
         }
         result.contested.dedup();
 
-        let staging = StagingDirectory::new(&self.to)?;
-        let top = staging.path().join("data");
+        let staging = Staging::for_download(&self.to, Arc::clone(&self.on_bytes))?;
+        let receiver = staging.receiver();
         if listing.path.is_none() {
-            fs::create_dir(&top)?;
+            receiver.create_directories("".as_ref())?;
         }
         for (position, place) in &places {
-            create_entry(&listing.outputs[*position], &join(&top, place))?;
+            if let Some(entry) = entry_without_content(&listing.outputs[*position], place) {
+                receiver.add(&entry, &mut io::empty())?;
+            }
         }
 
         let is_file =
             |position: &usize| matches!(listing.outputs[*position].kind, Kind::File { .. });
         let mut wanted: Vec<usize> = places.keys().copied().filter(is_file).collect();
         let present = self.find_present(&listing, &places, &wanted).await?;
-        wanted.retain(|position| !present.contains_key(position));
-        if self.earlier.is_some() {
-            for (position, source) in present {
-                fs::copy(&source, join(&top, &places[&position])).map_err(with_path(&source))?;
-            }
-        }
+        wanted.retain(|position| !present.contains(position));
 
         result.transferred_bytes = wanted.iter().map(|at| listing.outputs[*at].size()).sum();
         require_room(&self.to, result.transferred_bytes)?;
-        for (position, reason) in self.transfer(&listing, &places, &top, wanted).await? {
+        for (position, reason) in self.transfer(&listing, &places, &staging, wanted).await? {
             let output = &listing.outputs[position];
             let node = &listing.nodes[output.nodes[0]];
             places.remove(&position);
@@ -107,9 +96,9 @@ impl Download {
         }
 
         // A single file is not staged if it is already there, or has not arrived.
-        if top.symlink_metadata().is_ok() {
+        if staging.top().symlink_metadata().is_ok() {
             let links = if listing.path.is_none() { Links::FollowOwn } else { Links::Refuse };
-            staging.commit_with(links, &self.to)?;
+            staging.merge_with(links)?;
         }
         for position in places.keys() {
             let output = &listing.outputs[*position];
@@ -119,17 +108,16 @@ impl Download {
         Ok(result)
     }
 
-    /// Returns the files that this machine already has, with their paths.
+    /// Returns the files that the destination already has.
     async fn find_present(
         &self,
         listing: &Listing,
         places: &Places,
         files: &[usize],
-    ) -> io::Result<BTreeMap<usize, PathBuf>> {
-        let base = self.earlier.as_ref().unwrap_or(&self.to);
+    ) -> io::Result<BTreeSet<usize>> {
         let mut candidates = BTreeMap::new();
         for position in files {
-            let path = join(base, &places[position]);
+            let path = join(&self.to, &places[position]);
             let output = &listing.outputs[*position];
             let is_alike = |found: fs::Metadata| {
                 let mode = found.permissions().mode() & 0o777;
@@ -143,27 +131,27 @@ impl Download {
         // Ranks write files of one size at the same moment, so times cannot tell them apart.
         let remote = listing.digests(candidates.keys().copied().collect());
         let local = spawn_blocking(move || {
-            let digest = |path: &Path| File::open(path).and_then(Digest::of_reader).ok();
-            let hashed = candidates.into_iter().map(|(at, path)| (at, digest(&path), path));
+            let digest = |path: &PathBuf| File::open(path).and_then(Digest::of_reader).ok();
+            let hashed = candidates.into_iter().map(|(at, path)| (at, digest(&path)));
             hashed.collect::<Vec<_>>()
         });
         let remote = remote.await;
 
-        let mut present = BTreeMap::new();
-        for (position, own, path) in local.await? {
+        let mut present = BTreeSet::new();
+        for (position, own) in local.await? {
             if own.zip(remote.get(&position)).is_some_and(|(own, other)| own.to_bytes() == other) {
-                present.insert(position, path);
+                present.insert(position);
             }
         }
         Ok(present)
     }
 
-    /// Fetches files into `top`, and returns those that have not arrived.
+    /// Fetches files into `staging`, and returns those that have not arrived.
     async fn transfer(
         &self,
         listing: &Listing,
         places: &Places,
-        top: &Path,
+        staging: &Staging,
         mut wanted: Vec<usize>,
     ) -> Result<BTreeMap<usize, Missed>, Error> {
         let mut missed = BTreeMap::new();
@@ -172,13 +160,18 @@ impl Download {
             for (node, batch) in listing.batches(wanted) {
                 questions.push(async move {
                     let files = listing.locations(&batch);
-                    let targets = batch.iter().map(|at| (*at, places[at].clone())).collect();
-                    let receiver = Receiver {
-                        top: top.to_owned(),
-                        to: self.to.clone(),
-                        on_bytes: Arc::clone(&self.on_bytes),
+                    let paths: Vec<_> = batch.iter().map(|at| places[at].clone()).collect();
+                    let receiver = staging.receiver();
+                    let read = move |input: &mut ChunkReader| {
+                        let mut missed = Vec::new();
+                        let add =
+                            |entry: &_, content: &mut dyn BufRead| receiver.add(entry, content);
+                        for (at, reason) in tree::read_chosen(input, &paths, add)? {
+                            receiver.remove(&paths[at])?;
+                            missed.push((batch[at], reason));
+                        }
+                        Ok(missed)
                     };
-                    let read = move |input: &mut ChunkReader| receiver.read(input, targets);
                     node.ask(Operation::Read, listing.path.as_deref(), &files, read).await
                 });
             }
@@ -197,81 +190,5 @@ impl Download {
             wanted = changed.map(|(position, _)| *position).collect();
         }
         Ok(missed)
-    }
-}
-
-/// Fails if a copy certainly does not fit on the file system of its destination.
-///
-/// # Errors
-/// Of the kind [`io::ErrorKind::StorageFull`].
-pub fn require_room(to: &Path, bytes: u64) -> io::Result<()> {
-    let Some(disk) = to.ancestors().find_map(|path| rustix::fs::statfs(path).ok()) else {
-        return Ok(());
-    };
-    // This includes the blocks that are reserved for root. A tmpfs without a limit has no size.
-    let free = disk.f_bfree.saturating_mul(disk.f_bsize as u64);
-    if bytes <= free || disk.f_blocks == 0 || !EXACT_FILE_SYSTEMS.contains(&disk.f_type) {
-        return Ok(());
-    }
-    let message = format!(
-        "No space left: the copy needs {}, and the disk of {} has {} free; copy a part, or choose \
-         another destination",
-        human_size(bytes),
-        to.display(),
-        human_size(free)
-    );
-    Err(io::Error::new(io::ErrorKind::StorageFull, message))
-}
-
-/// Creates a directory or a link, or the directory of a file.
-fn create_entry(output: &Output, path: &Path) -> io::Result<()> {
-    if output.kind == Kind::Directory {
-        fs::create_dir_all(path)?;
-        // Its entries follow, so it must be writable.
-        return fs::set_permissions(path, Permissions::from_mode(output.mode | 0o700));
-    }
-
-    fs::create_dir_all(path.parent().unwrap_or(path))?;
-    match &output.kind {
-        Kind::Link(target) => symlink(target, path).and_then(|()| mark_downloaded_link(path)),
-        _ => Ok(()),
-    }
-}
-
-/// Writes the files of one answer.
-struct Receiver {
-    top: PathBuf,
-    /// The destination, for messages.
-    to: PathBuf,
-    on_bytes: Arc<dyn Fn(usize) + Send + Sync>,
-}
-
-impl Receiver {
-    fn read(&self, input: &mut ChunkReader, targets: Places) -> io::Result<Vec<(usize, Missed)>> {
-        let mut missed = Vec::new();
-        for (position, place) in targets {
-            let path = join(&self.top, &place);
-            let verdict = tree::read_file(input, |attributes, content| {
-                create_file(&path, attributes, content, &*self.on_bytes)
-            });
-            if let Err(reason) = verdict.map_err(with_path(&join(&self.to, &place)))? {
-                muster_disk::optional(&path, fs::remove_file(&path))?;
-                missed.push((position, reason));
-            }
-        }
-        Ok(missed)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_copy_that_exceeds_the_disk_is_refused() {
-        let to = Path::new("/dev/shm/not/yet/there");
-        require_room(to, 1).unwrap();
-        assert_eq!(require_room(to, u64::MAX).unwrap_err().kind(), io::ErrorKind::StorageFull);
-        require_room(Path::new("/proc/other"), u64::MAX).unwrap();
     }
 }

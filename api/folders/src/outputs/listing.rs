@@ -298,6 +298,11 @@ impl JobNodes {
             if is_needed && is_in_copy && record.must_have_copy && !answer.header.has_copy {
                 gaps.push(node.gap("the node no longer has them".to_owned()));
             }
+            for path in &answer.header.lost {
+                let reason =
+                    "it was overwritten or deleted after the run wrote it, and no copy was kept";
+                gaps.push(node.file_gap(Path::new(path), reason.to_owned()));
+            }
             for location in &answer.closed {
                 // The job's account gets the directory of its copy only when it starts.
                 let is_top = location.area == Area::Parent && location.path.as_os_str().is_empty();

@@ -5,14 +5,17 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use muster_blobs::Digest;
+use muster_outputs::versions::Kind;
 use muster_proto::v1 as wire;
 use muster_proto::v1::outputs_question::Operation;
+use rustix::io::Errno;
 
 use super::wire::{
     decode_location, decode_path, encode_entry, encode_fence, encode_path, write_message,
 };
+use super::with_path;
 use super::workspace::{Selection, Workspace};
-use crate::tree;
+use crate::tree::{self, Writer};
 
 /// The length of a digest in an answer.
 pub(super) const DIGEST_BYTES: usize = 32;
@@ -51,9 +54,8 @@ pub fn answer_for_run(
     run: RunFiles,
     output: &mut impl Write,
 ) -> io::Result<()> {
-    let operation = Operation::try_from(question.operation).map_err(|_| {
-        io::Error::other("the agent of this node does not know this question; upgrade it")
-    })?;
+    let operation = Operation::try_from(question.operation);
+    let operation = operation.map_err(|_| io::Error::other(tree::Error::OtherVersion))?;
     let path = question.path.map(decode_path);
     let selection = match &run.source {
         Some(source) => workspace.select_source(source)?,
@@ -78,13 +80,30 @@ pub fn answer_for_run(
         }
         Operation::Remove => return Err(io::Error::other("these files can only be read")),
         Operation::Written => return Err(io::Error::other("these are not the files of a run")),
-        Operation::Read => {
-            for file in files {
-                tree::write_file(output, file)?;
-            }
+        Operation::Read => return Writer::with(output, |writer| writer.write_chosen(files)),
+        Operation::ReadAll if !selection.is_found() => {
+            let path = workspace.folder.join(path.unwrap_or_default());
+            return Err(with_path(&path)(Errno::NOENT.into()));
         }
+        Operation::ReadAll => return Writer::with(output, |writer| write_all(&selection, writer)),
     }
     output.flush()
+}
+
+/// Adds everything that is selected, or fails.
+fn write_all(selection: &Selection<'_>, writer: &mut Writer<impl Write>) -> io::Result<()> {
+    selection.scan(&mut |location, found| {
+        let path = location.shown();
+        let source = selection.absolute(&location)?;
+        let entry = match found.version.kind {
+            Kind::Deleted => return Ok(()),
+            Kind::File { .. } => return writer.add_file(&path, selection.open(&location)),
+            _ if found.is_closed => Err(Errno::ACCESS.into()),
+            _ => source.symlink_metadata().and_then(|it| tree::Entry::of(&path, &source, &it)),
+        };
+        let entry = entry.map_err(with_path(&source))?;
+        entry.map_or(Ok(()), |entry| writer.add(&entry, &mut io::empty()))
+    })
 }
 
 fn header(

@@ -1,4 +1,5 @@
 use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -66,9 +67,8 @@ fn job(nodes: &[&Arc<Local>]) -> JobNodes {
     }
 }
 
-fn download(to: &Path, earlier: Option<&Path>) -> Download {
-    let earlier = earlier.map(Path::to_owned);
-    Download { to: to.to_owned(), rivals: Rivals::Keep, earlier, on_bytes: Arc::new(drop) }
+fn download(to: &Path) -> Download {
+    Download { to: to.to_owned(), rivals: Rivals::Keep, on_bytes: Arc::new(drop) }
 }
 
 #[tokio::test]
@@ -78,16 +78,11 @@ async fn equal_files_are_transferred_once_and_never_again() {
     let job = job(&[&first, &second]);
     let to = tempfile::tempdir().unwrap();
 
-    let downloaded = download(to.path(), None).run(job.list().await).await.unwrap();
+    let downloaded = download(to.path()).run(job.list().await).await.unwrap();
     assert_eq!((downloaded.files, downloaded.transferred_bytes), (2, 12));
 
     fs::write(second.path("../beside"), "on").unwrap();
-    let other = to.path().join("other");
-    let seeded = download(&other, Some(to.path())).run(job.list().await).await.unwrap();
-    assert_eq!((seeded.files, seeded.transferred_bytes), (2, 2));
-    assert_eq!(fs::read(other.join("checkpoint")).unwrap(), b"0123456789");
-
-    let repeated = download(to.path(), None).run(job.list().await).await.unwrap();
+    let repeated = download(to.path()).run(job.list().await).await.unwrap();
     assert_eq!((repeated.files, repeated.transferred_bytes), (2, 2));
     assert_eq!(fs::read(to.path().join("parent-folder/beside")).unwrap(), b"on");
 }
@@ -101,12 +96,12 @@ async fn a_node_that_dies_during_a_transfer_is_named_and_nothing_is_replaced() {
     fs::write(to.path().join("small"), "earlier").unwrap();
 
     second.life.store(50_000, Ordering::Relaxed);
-    let error = download(to.path(), None).run(listing.clone()).await.unwrap_err();
+    let error = download(to.path()).run(listing.clone()).await.unwrap_err();
     assert!(error.to_string().contains("on node b cannot be read: the node has died"), "{error}");
     assert_eq!(fs::read_dir(to.path()).unwrap().count(), 1);
     assert_eq!(fs::read(to.path().join("small")).unwrap(), b"earlier");
 
-    let archive = listing.into_archive("all".into(), Rivals::Keep);
+    let archive = listing.into_tree(Rivals::Keep);
     assert!(archive.try_collect::<Vec<_>>().await.is_err());
 }
 
@@ -117,16 +112,16 @@ async fn only_the_users_own_links_are_followed_and_holes_stay_holes() {
     let outside = tempfile::tempdir().unwrap();
     let earlier = Local::new("a", &[("log", b"")]);
     symlink(outside.path(), earlier.path("out")).unwrap();
-    download(to.path(), None).run(job(&[&earlier]).list().await).await.unwrap();
+    download(to.path()).run(job(&[&earlier]).list().await).await.unwrap();
 
     let listing = job(&[&node]).list().await;
-    download(to.path(), None).run(listing.clone()).await.unwrap_err();
+    download(to.path()).run(listing.clone()).await.unwrap_err();
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 
     // The user's link leads to the job's.
     fs::rename(to.path().join("out"), to.path().join("latest")).unwrap();
     symlink("latest", to.path().join("out")).unwrap();
-    download(to.path(), None).run(listing.clone()).await.unwrap_err();
+    download(to.path()).run(listing.clone()).await.unwrap_err();
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 
     // Versions before 0.5 unpacked archives.
@@ -137,12 +132,12 @@ async fn only_the_users_own_links_are_followed_and_holes_stay_holes() {
     header.set_mtime(1_700_000_000);
     archive.append_link(&mut header, "out", outside.path()).unwrap();
     tar::Archive::new(&archive.into_inner().unwrap()[..]).unpack(to.path()).unwrap();
-    download(to.path(), None).run(listing.clone()).await.unwrap_err();
+    download(to.path()).run(listing.clone()).await.unwrap_err();
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 
     fs::remove_file(to.path().join("out")).unwrap();
     symlink(outside.path(), to.path().join("out")).unwrap();
-    download(to.path(), None).run(listing).await.unwrap();
+    download(to.path()).run(listing).await.unwrap();
     let model = fs::metadata(outside.path().join("model")).unwrap();
     assert!(model.len() == 4 << 20 && model.blocks() * 512 < 1 << 20, "{model:?}");
 }
@@ -154,10 +149,58 @@ async fn a_file_that_is_deleted_after_the_listing_is_named() {
     let listing = job(&[&node]).list().await;
     fs::remove_file(node.path("step-1/shard-1")).unwrap();
 
-    let downloaded = download(to.path(), None).run(listing).await.unwrap();
+    let downloaded = download(to.path()).run(listing).await.unwrap();
 
     assert_eq!((downloaded.files, downloaded.gaps.len()), (1, 1));
     assert!(downloaded.gaps[0].to_string().contains("step-1/shard-1"), "{downloaded:?}");
+}
+
+#[tokio::test]
+async fn a_name_that_is_not_utf8_arrives_unchanged() {
+    let name = std::ffi::OsStr::from_bytes(b"model-\xff");
+    let node = Local::new("a", &[]);
+    fs::write(node.path("").join(name), "weights").unwrap();
+    let [to, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+
+    download(to.path()).run(job(&[&node]).list().await).await.unwrap();
+    assert_eq!(fs::read(to.path().join(name)).unwrap(), b"weights");
+
+    let chunks: Vec<_> = node.ask(read_all(Path::new("."))).try_collect().await.unwrap();
+    let staging = tree::Staging::for_download(other.path(), Arc::new(drop)).unwrap();
+    staging.receiver().read(&mut &chunks.concat()[..]).unwrap();
+    staging.merge().unwrap();
+    assert_eq!(fs::read(other.path().join(name)).unwrap(), b"weights");
+}
+
+/// A node whose run has lost a file.
+struct WithLoss(Arc<Local>);
+
+impl Holder for WithLoss {
+    fn ask(&self, question: wire::OutputsQuestion) -> Answer {
+        let workspace = Workspace { folder: self.0.path(""), copy: None, tmp: None };
+        let run = RunFiles {
+            in_place: [("out/log".into(), self.0.path("log"))].into(),
+            header: wire::OutputsHeader { lost: vec!["out/best.pt".into()], ..Default::default() },
+            ..RunFiles::default()
+        };
+        let mut bytes = Vec::new();
+        answer_for_run(&workspace, question, run, &mut bytes).unwrap();
+        stream::iter([Ok(bytes.into())]).boxed()
+    }
+}
+
+#[tokio::test]
+async fn a_lost_file_is_a_gap_and_the_others_arrive() {
+    let node = Local::new("a", &[("log", b"text")]);
+    let mut job = job(&[&node]);
+    job.nodes[0].record.must_have_copy = false;
+    job.nodes[0].holder = Arc::new(WithLoss(node));
+    let to = tempfile::tempdir().unwrap();
+
+    let downloaded = download(to.path()).run(job.list().await).await.unwrap();
+
+    assert_eq!(fs::read(to.path().join("out/log")).unwrap(), b"text");
+    assert!(matches!(&downloaded.gaps[..], [Gap::File { path, .. }] if path == "out/best.pt"));
 }
 
 #[tokio::test]
@@ -180,8 +223,8 @@ async fn an_archive_has_the_files_of_all_nodes() {
     let first = Local::new("a", &[("model/0", b"0")]);
     let second = Local::new("b", &[("model/1", b"1")]);
     let listing = job(&[&first, &second]).list_path(Path::new("./model/")).await.unwrap();
-    let chunks: Vec<_> =
-        listing.into_archive("m".into(), Rivals::Skip).try_collect().await.unwrap();
+    let (archive, _) = tree::for_browser(listing.into_tree(Rivals::Skip), "m".into());
+    let chunks: Vec<_> = archive.try_collect().await.unwrap();
 
     let to = tempfile::tempdir().unwrap();
     tar::Archive::new(&chunks.concat()[..]).unpack(to.path()).unwrap();

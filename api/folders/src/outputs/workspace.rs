@@ -9,6 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use muster_outputs::versions::{Kind, is_plain};
 use muster_outputs::{Area, Class, Location, PARENT_FOLDER, TMP_FOLDER};
+use rustix::fs::{Mode, OFlags};
 
 use super::scan::{CopyRecords, Found, Scan};
 use super::{join, with_path};
@@ -347,6 +348,8 @@ impl Selection<'_> {
             }
             _ => (base, inside),
         };
-        tree::open_file(File::open(directory)?.as_fd(), path)
+        // The job may enter a directory that it may not list.
+        let directory = rustix::fs::open(directory, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        tree::open_file(directory.as_fd(), path)
     }
 }

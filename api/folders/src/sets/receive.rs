@@ -14,67 +14,34 @@ use super::{Error, Index, Parts};
 use crate::content::{Content, Part, Stamp};
 use crate::list::EntryKind;
 
-/// Whose files a directory holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
-    /// A user's own.
-    Writable,
-    /// A node's, which all accounts read, and which versions share through hard links.
-    ReadOnly,
-}
-
-/// A directory that is being filled. Nobody else may write there. All methods block.
+/// A node's copy that is being filled. All accounts can read it, and versions share its files
+/// through hard links. Nobody else may write there. All methods block.
 #[derive(Debug)]
 pub struct Receiver {
     index: Index,
     root: PathBuf,
-    access: Access,
     missing: Parts,
-    /// The files that it is going to have, and their size.
-    pub files: u64,
-    pub bytes: u64,
 }
 
 impl Receiver {
-    /// Prepares `root` for the entries at or below the path `only`. Whatever an earlier attempt has
-    /// left there is verified and used.
+    /// Prepares `root`. Whatever an earlier attempt has left there is verified and used.
     ///
     /// # Errors
     /// If the directory cannot be read or written.
-    pub fn new(index: Index, root: PathBuf, only: &Path, access: Access) -> Result<Self, Error> {
+    pub fn new(index: Index, root: PathBuf) -> Result<Self, Error> {
         let is_resumed = root.exists();
-        let mut receiver = Self {
-            index: index.clone(),
-            root,
-            access,
-            missing: Parts::default(),
-            files: 0,
-            bytes: 0,
-        };
-
-        receiver.create_directory(Path::new(""))?;
-        for path in index.directories() {
-            if path.starts_with(only) || only.starts_with(&path) {
-                receiver.create_directory(&path)?;
-            }
+        for path in std::iter::once(PathBuf::new()).chain(index.directories()) {
+            let path = root.join(path);
+            fs::create_dir_all(&path)
+                .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o755)))
+                .map_err(Error::file(&path))?;
         }
 
-        for listed in index.listed_files().filter(|file| file.path.starts_with(only)) {
-            receiver.files += 1;
-            receiver.bytes += listed.content.size();
+        let mut receiver = Self { index: index.clone(), root, missing: Parts::default() };
+        for listed in index.listed_files() {
             receiver.compare(&listed, is_resumed).map_err(Error::file(&listed.path))?;
         }
         Ok(receiver)
-    }
-
-    fn create_directory(&self, path: &Path) -> Result<(), Error> {
-        let path = self.root.join(path);
-        fs::create_dir_all(&path).map_err(Error::file(&path))?;
-        if self.access == Access::ReadOnly {
-            fs::set_permissions(&path, Permissions::from_mode(0o755))
-                .map_err(Error::file(&path))?;
-        }
-        Ok(())
     }
 
     /// Notes the missing parts of a file, or completes it if there are none.
@@ -87,14 +54,14 @@ impl Receiver {
         }
 
         if found.as_ref() == Some(&listed.content) {
-            return self.seal(listed, &File::open(&path)?);
+            return seal(listed, &File::open(&path)?);
         }
         if let Some(found) = &found {
             fs::set_permissions(&path, Permissions::from_mode(0o644))?;
             self.open(listed)?.set_len(found.size().min(listed.content.size()))?;
         }
         if listed.among(&self.missing).next().is_none() {
-            self.seal(listed, &self.open(listed)?)?;
+            seal(listed, &self.open(listed)?)?;
         }
         Ok(())
     }
@@ -144,7 +111,7 @@ impl Receiver {
                     self.missing.set(number, false);
                 }
             }
-            self.seal(&listed, &file).map_err(Error::file(&listed.path))?;
+            seal(&listed, &file).map_err(Error::file(&listed.path))?;
         }
         Ok(())
     }
@@ -154,14 +121,11 @@ impl Receiver {
         options.write(true).create(true).truncate(false).mode(listed.mode & 0o111 | 0o644);
         options.open(self.root.join(&listed.path))
     }
+}
 
-    fn seal(&self, listed: &ListedFile, file: &File) -> io::Result<()> {
-        if self.access == Access::ReadOnly {
-            file.set_permissions(Permissions::from_mode(listed.mode & 0o111 | 0o444))?;
-            listed.content.stamp(file, Stamp::Base)?;
-        }
-        Ok(())
-    }
+fn seal(listed: &ListedFile, file: &File) -> io::Result<()> {
+    file.set_permissions(Permissions::from_mode(listed.mode & 0o111 | 0o444))?;
+    listed.content.stamp(file, Stamp::Base)
 }
 
 /// Whether a read-only file still has its content. It is read only if it has lost its stamp.

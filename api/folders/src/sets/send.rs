@@ -6,8 +6,17 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use super::receive::is_as_received;
-use super::{Access, Error, Index, Parts};
+use super::{Error, Index, Parts};
 use crate::tree::chunks::CHUNK_BYTES;
+
+/// Whose files a directory holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// A user's own.
+    Writable,
+    /// A node's, which a [`Receiver`](super::Receiver) has written.
+    ReadOnly,
+}
 
 /// Writes some parts of the files below `root`. Blocks.
 ///

@@ -9,7 +9,7 @@ fn scan(path: &Path, links: Links) -> Result<Index, Error> {
 }
 
 fn receiver(index: &Index, root: &Path) -> Receiver {
-    Receiver::new(index.clone(), root.to_owned(), Path::new(""), Access::ReadOnly).unwrap()
+    Receiver::new(index.clone(), root.to_owned()).unwrap()
 }
 
 fn missing_bytes(index: &Index, source: &Path, receiver: &Receiver) -> Vec<u8> {
@@ -50,7 +50,7 @@ fn only_missing_parts_are_sent_after_an_interruption_or_a_change() {
 }
 
 #[test]
-fn an_archive_has_only_the_requested_path_and_no_damaged_part() {
+fn a_tree_has_only_the_requested_path_and_no_damaged_part() {
     let source = tempfile::tempdir().unwrap();
     fs::create_dir(source.path().join("b")).unwrap();
     for (path, text) in [("a", "before"), ("b/empty", ""), ("b/text", "wanted"), ("b2", "after")] {
@@ -62,13 +62,14 @@ fn an_archive_has_only_the_requested_path_and_no_damaged_part() {
     send(&index, source.path(), Access::Writable, &index.parts_below(path), &mut parts).unwrap();
     assert_eq!(parts, b"wanted");
 
-    let mut archive = Vec::new();
-    index.write_archive(&parts[..], path, Path::new("top"), &mut archive).unwrap();
-    let target = tempfile::tempdir().unwrap();
-    tar::Archive::new(&archive[..]).unpack(target.path()).unwrap();
-    assert_eq!(fs::read_dir(target.path().join("top")).unwrap().count(), 2);
-    assert_eq!(fs::read(target.path().join("top/text")).unwrap(), b"wanted");
-    assert!(index.write_archive(&b"edited"[..], path, path, io::sink()).is_err());
+    let mut found = Vec::new();
+    let mut take = |entry: &crate::tree::Entry, content: &mut dyn io::BufRead| {
+        found.push(format!("{}={}", entry.path.display(), io::read_to_string(content)?));
+        Ok(())
+    };
+    index.read_tree(&parts[..], path, &mut take).unwrap();
+    assert!(index.read_tree(&b"edited"[..], path, &mut take).is_err());
+    assert_eq!(found, ["=", "empty=", "text=wanted", "=", "empty="]);
 }
 
 #[test]

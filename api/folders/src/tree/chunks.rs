@@ -1,10 +1,10 @@
-//! Connects code that blocks, such as the tar crate, to streams of chunks.
+//! Connects code that blocks to streams of chunks.
 
 use std::io::{self, BufRead, ErrorKind, Read, Write};
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::stream::{self, Stream, StreamExt as _};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use prost::bytes::Buf as _;
 pub use prost::bytes::Bytes;
 use tokio::sync::mpsc;
@@ -17,7 +17,10 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 /// How many chunks may wait for the disk.
 const READ_AHEAD: usize = 8;
 /// How many chunks may wait for the network.
-pub(crate) const WRITE_AHEAD: usize = 4;
+const WRITE_AHEAD: usize = 4;
+
+/// A stream that ends with an error unless it is complete.
+pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;
 
 /// Passes a stream to `read` on a thread that may block, until one of them ends.
 ///
@@ -116,6 +119,19 @@ pub fn write_stream<T: Send + 'static, E: Send + 'static>(
     ReceiverStream::new(receiver)
 }
 
+/// Like [`write_stream`], for work that also waits. It runs while the result is read, and must pass
+/// the writer to threads that may block.
+pub fn produce<F>(work: impl FnOnce(ChunkWriter<Bytes>) -> F) -> ByteStream
+where
+    F: Future<Output = io::Result<()>> + Send + 'static,
+{
+    let (sender, chunks) = mpsc::channel(WRITE_AHEAD);
+    let working = work(ChunkWriter::new(sender, CHUNK_BYTES, Bytes::from));
+    let failure =
+        stream::once(Box::pin(working)).filter_map(|ended| async { ended.err().map(Err) });
+    stream::select(ReceiverStream::new(chunks).map(Ok), failure).boxed()
+}
+
 /// A blocking writer that sends its bytes as messages, none of them empty.
 ///
 /// It does not flush when it is dropped, so work that fails at once sends nothing.
@@ -147,10 +163,6 @@ impl<T> Write for ChunkWriter<T> {
     fn flush(&mut self) -> io::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
-        }
-        // An archive writes its end when it is dropped, even on a thread that must not block.
-        if self.sender.is_closed() {
-            return Err(ErrorKind::BrokenPipe.into());
         }
         let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(self.chunk_bytes));
         self.sender.blocking_send((self.message)(chunk)).map_err(|_| ErrorKind::BrokenPipe.into())

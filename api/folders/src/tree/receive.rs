@@ -1,28 +1,26 @@
-//! Writes a stream to a hidden directory, and moves that into place once it is complete.
+//! Writes the entries of a tree into a hidden directory. Everything here blocks.
+//!
+//! Nobody else can write there. An entry is created only in a directory that the receiver has
+//! created itself, and never replaces another, so no path leads through a link.
 
-use std::ffi::{OsStr, OsString};
-use std::fs::{self, File, Permissions};
-use std::io::{self, BufRead as _, ErrorKind, Write as _};
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::collections::BTreeMap;
+use std::fs::{File, Permissions};
+use std::io::{self, BufRead, BufReader, ErrorKind};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use futures_util::{Stream, StreamExt as _, stream};
-use muster_blobs::Chunks;
-use muster_disk::{Durability, open_directory};
-use prost::bytes::Bytes;
-use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Timespec, Timestamps, Uid};
-use rustix::io::Errno;
-use tokio::time::timeout;
-use xxhash_rust::xxh3::Xxh3;
+use muster_disk::open_directory;
+use muster_outputs::versions::is_plain;
+use rustix::fs::{AtFlags, Gid, Mode, OFlags, Timespec, Timestamps, Uid};
 
-use super::chunks::{ChunkReader, read_stream};
-use super::record::{Kind, Record};
-use super::{Error, MAX_DEPTH, too_deep};
+use super::chunks::CHUNK_BYTES;
+use super::entry::{Entry, Kind};
+use super::write::for_each_piece;
+use crate::outputs::{join, with_path};
 
-/// How long a source may be silent. A machine that loses its power does not close its connections.
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The name of the tree's top in the hidden directory.
+pub(super) const TOP: &str = "data";
 /// A copy has no set-user-ID or set-group-ID programs.
 const FILE_MODE_MASK: u32 = 0o777;
 const DIRECTORY_MODE_MASK: u32 = 0o3777;
@@ -30,6 +28,12 @@ const DIRECTORY_MODE_MASK: u32 = 0o3777;
 const PUBLIC_MODE: u32 = 0o055;
 /// The rights of a directory's group and of all others.
 const NON_OWNER_MODE: u32 = 0o077;
+/// A shorter run of zeros saves no room as a hole.
+const MIN_HOLE_BYTES: usize = 4096;
+static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
+
+/// Gets the length of each piece of a file that is written.
+pub type OnBytes = Arc<dyn Fn(usize) + Send + Sync>;
 
 /// Which owner and mode a directory gets that several streams have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,250 +45,248 @@ pub enum Overlap {
     Strictest,
 }
 
+/// Whom a tree is received for.
+pub(super) enum Purpose {
+    /// A node keeps all attributes, and the owners if it is root.
+    Copy(Overlap),
+    /// A reader owns the files and can write to the directories. The links are
+    /// [marked](super::is_downloaded).
+    Download(OnBytes),
+}
+
 /// What has been received.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Summary {
+    /// The number of files and links.
     pub files: u64,
     pub bytes: u64,
     /// One of the links that lead out of the tree, and its target.
     pub outward_link: Option<(PathBuf, PathBuf)>,
 }
 
-/// A tree that is not in place yet. It is deleted when this is dropped.
-#[derive(Debug)]
-pub struct Staging {
-    path: PathBuf,
-    target: PathBuf,
-    summary: Summary,
-    overlap: Overlap,
-    /// Whether a stream has been received.
-    has_tree: bool,
+/// Writes entries into a [`Staging`](super::Staging). Several threads may use it at once.
+pub struct Receiver {
+    /// The hidden directory.
+    pub(super) directory: File,
+    /// Where the tree is going to be, for messages.
+    pub(super) destination: PathBuf,
+    purpose: Purpose,
+    keeps_owners: bool,
+    state: Mutex<State>,
 }
 
-impl Staging {
-    /// Creates a hidden directory next to `target`, and deletes those that a killed process has
-    /// left there. So only one may exist for a target at a time. Blocks.
+#[derive(Default)]
+pub(super) struct State {
+    /// The directories that exist, each with its entry if it has had one.
+    directories: BTreeMap<PathBuf, Option<Entry>>,
+    pub(super) summary: Summary,
+    /// Whether a whole stream has been received, whose entries win over those of the next.
+    pub(super) has_tree: bool,
+    /// Whether the hidden directory is being deleted.
+    pub(super) is_discarded: bool,
+}
+
+impl Receiver {
+    pub(super) fn new(directory: File, destination: PathBuf, purpose: Purpose) -> Self {
+        let keeps_owners =
+            matches!(purpose, Purpose::Copy(_)) && rustix::process::geteuid().is_root();
+        Self { directory, destination, purpose, keeps_owners, state: Mutex::default() }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes an entry with its content, and any directories above it that are missing.
     ///
     /// # Errors
-    /// If the parent of `target` does not exist or is not writable.
-    pub fn new(target: &Path) -> Result<Self, Error> {
-        let (Some(parent), Some(name)) = (target.parent(), target.file_name()) else {
-            return Err(Error::io(target)(ErrorKind::InvalidInput.into()));
+    /// If its path is taken, its content ends early, or it cannot be written.
+    pub fn add(&self, entry: &Entry, content: &mut dyn BufRead) -> io::Result<()> {
+        let added = match &entry.kind {
+            Kind::Directory => self.add_directory(entry),
+            Kind::File { .. } => self.add_leaf(entry, |path| self.write_file(path, entry, content)),
+            Kind::Link(target) => self.add_leaf(entry, |path| self.write_link(path, entry, target)),
         };
-        let prefix = format!(".{}.partial-", name.display());
-        for entry in fs::read_dir(parent).map_err(Error::io(parent))?.flatten() {
-            if entry.file_name().as_bytes().starts_with(prefix.as_bytes()) {
-                let _ = muster_disk::remove_tree(&entry.path());
-            }
-        }
+        added.map_err(|error| with_path(&join(&self.destination, &entry.path))(error))
+    }
 
-        let mut builder = tempfile::Builder::new();
-        builder.prefix(&prefix).permissions(Permissions::from_mode(0o700));
-        let path = builder.tempdir_in(parent).map_err(Error::io(parent))?.keep();
-        Ok(Self {
-            path,
-            target: target.to_owned(),
-            summary: Summary::default(),
-            overlap: Overlap::Last,
-            has_tree: false,
+    /// Gives `path` a copy of the directory, file or link at `source` on this machine.
+    pub(super) fn add_local(&self, path: &Path, source: &Path) -> io::Result<()> {
+        let metadata = source.symlink_metadata().map_err(with_path(source))?;
+        match Entry::of(path, source, &metadata)? {
+            Some(entry) if metadata.is_file() => {
+                let file = File::open(source).map_err(with_path(source))?;
+                let capacity = metadata.len().min(CHUNK_BYTES as u64) as usize;
+                self.add(&entry, &mut BufReader::with_capacity(capacity, file))
+            }
+            Some(entry) => self.add(&entry, &mut io::empty()),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives a file that has been added a second name.
+    pub(super) fn add_hard_link(&self, entry: &Entry, original: &Path) -> io::Result<()> {
+        let original = self.prepare(original)?;
+        self.add_leaf(entry, |path| {
+            let directory = &self.directory;
+            Ok(rustix::fs::linkat(directory, &original, directory, path, AtFlags::empty())?)
         })
     }
 
-    /// Sets the rule for directories that several streams have.
-    #[must_use]
-    pub fn with_overlap(mut self, overlap: Overlap) -> Self {
-        self.overlap = overlap;
-        self
-    }
-
-    /// Adds the tree in a stream. Of entries with the same path, the earlier one stays.
-    ///
-    /// # Errors
-    /// If the stream breaks, is damaged, or cannot be written.
-    pub async fn receive(self, chunks: Chunks) -> Result<Self, Error> {
-        // The thread owns the directory, so that it is deleted only after the last write.
-        read_stream(verified(chunks), move |input| self.write(input)).await?
-    }
-
-    fn write(mut self, input: &mut ChunkReader) -> Result<Self, Error> {
-        let mut writer = Writer {
-            input,
-            summary: &mut self.summary,
-            path: PathBuf::new(),
-            keeps_owners: rustix::process::geteuid().is_root(),
-            overlap: self.overlap,
-        };
-        let root = open_directory(CWD, &self.path).map_err(Error::io(&self.path))?;
-        if let Err(source) = writer.write_entries(&root, self.has_tree, 0) {
-            return Err(match source.kind() {
-                ErrorKind::UnexpectedEof => Error::Incomplete,
-                ErrorKind::InvalidData => Error::Damaged,
-                _ => Error::Io { path: self.target.join(writer.path), source },
-            });
-        }
-        // The digest is checked at the end of the stream, so this must wait for it.
-        if !writer.input.fill_buf().is_ok_and(<[u8]>::is_empty) {
-            return Err(Error::Damaged);
-        }
-        self.has_tree = true;
-        Ok(self)
-    }
-
-    /// Moves the tree to its target, which must be missing or an empty directory. Blocks.
-    ///
-    /// # Errors
-    /// If the target has files, or the file system fails.
-    pub fn commit(self, durability: Durability) -> Result<Summary, Error> {
-        let sync = |path: &Path| match durability {
-            Durability::Synced => File::open(path).and_then(|file| Ok(rustix::fs::syncfs(file)?)),
-            Durability::Buffered => Ok(()),
-        };
-        let parent = self.target.parent().unwrap_or(&self.target);
-        let moved = sync(parent).and_then(|()| fs::rename(&self.path, &self.target));
-        moved.and_then(|()| sync(parent)).map_err(Error::io(&self.target))?;
-        Ok(self.summary.clone())
-    }
-}
-
-impl Drop for Staging {
-    fn drop(&mut self) {
-        // Nothing is left here after a commit.
-        let _ = muster_disk::remove_tree(&self.path);
-    }
-}
-
-/// Returns the data of a stream, followed by an error unless it ends with their digest.
-fn verified(chunks: Chunks) -> impl Stream<Item = Result<Bytes, Error>> {
-    stream::try_unfold((chunks, Box::new(Xxh3::new())), |(mut chunks, mut hasher)| async move {
-        let next = timeout(STALL_TIMEOUT, chunks.next()).await.or(Err(Error::Stalled))?;
-        let chunk = next.ok_or(Error::Incomplete)??;
-        if chunk.digest.is_empty() {
-            hasher.update(&chunk.data);
-            Ok(Some((chunk.data, (chunks, hasher))))
-        } else if chunk.digest == hasher.digest128().to_be_bytes() {
-            Ok(None)
-        } else {
-            Err(Error::Damaged)
-        }
-    })
-}
-
-struct Writer<'s> {
-    input: &'s mut ChunkReader,
-    summary: &'s mut Summary,
-    /// The entry that is being written, relative to the tree.
-    path: PathBuf,
-    keeps_owners: bool,
-    overlap: Overlap,
-}
-
-impl Writer<'_> {
-    /// `existed` is whether an earlier stream has the directory too.
-    fn write_entries(&mut self, directory: &File, existed: bool, depth: usize) -> io::Result<()> {
-        if depth > MAX_DEPTH {
-            return Err(too_deep());
-        }
-        let is_protected = existed && self.keeps_owners && self.overlap == Overlap::Strictest;
-        let earlier = is_protected.then(|| directory.metadata()).transpose()?;
-        // An earlier stream may have made it read-only.
-        directory.set_permissions(Permissions::from_mode(0o700))?;
-        loop {
-            let record = Record::read(self.input)?;
-            let kind = Kind::try_from(record.kind).or(Err(ErrorKind::InvalidData))?;
-            if kind == Kind::End {
-                let record = match &earlier {
-                    Some(earlier) => strictest(Record::new(Kind::End, b"", earlier), record)?,
-                    None => record,
-                };
-                return self.set_attributes(directory, &record, DIRECTORY_MODE_MASK);
-            }
-
-            let name = record.file_name()?;
-            self.path.push(&name);
-            if kind == Kind::Directory {
-                let existed = match rustix::fs::mkdirat(directory, &name, Mode::RWXU) {
-                    Ok(()) => false,
-                    Err(Errno::EXIST) => true,
-                    Err(error) => return Err(error.into()),
-                };
-                self.write_entries(&open_directory(directory, name.as_ref())?, existed, depth + 1)?;
-            } else if kind == Kind::File {
-                self.write_file(directory, &name, &record)?;
-            } else if kind == Kind::Link {
-                self.write_link(directory, &name, &record, depth)?;
-            } else {
-                return Err(ErrorKind::InvalidData.into());
-            }
-            self.path.pop();
+    /// Takes back a file, if it has been added.
+    pub(crate) fn remove(&self, path: &Path) -> io::Result<()> {
+        match rustix::fs::unlinkat(&self.directory, self.prepare(path)?, AtFlags::empty()) {
+            Err(rustix::io::Errno::NOENT) => Ok(()),
+            removed => Ok(removed?),
         }
     }
 
-    fn write_file(&mut self, parent: &File, name: &OsString, record: &Record) -> io::Result<()> {
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let mut file = match rustix::fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR) {
-            Ok(file) => Some(File::from(file)),
-            Err(Errno::EXIST) => None,
-            Err(error) => return Err(error.into()),
-        };
-
-        let mut remaining = record.size;
-        while remaining > 0 {
-            let data = self.input.fill_buf()?;
-            if data.is_empty() {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
-            let length = remaining.min(data.len() as u64) as usize;
-            if let Some(file) = &mut file {
-                file.write_all(&data[..length])?;
-            }
-            self.input.consume(length);
-            remaining -= length as u64;
+    /// Creates a directory and those above it, unless the receiver has done so before.
+    pub(crate) fn create_directories(&self, path: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        if state.is_discarded {
+            return Err(ErrorKind::Interrupted.into());
         }
-
-        let Some(file) = file else { return Ok(()) };
-        self.summary.files += 1;
-        self.summary.bytes += record.size;
-        self.set_attributes(&file, record, FILE_MODE_MASK)
-    }
-
-    fn write_link(
-        &mut self,
-        parent: &File,
-        name: &OsString,
-        record: &Record,
-        depth: usize,
-    ) -> io::Result<()> {
-        let target = Path::new(OsStr::from_bytes(&record.target));
-        match rustix::fs::symlinkat(target, parent, name) {
-            Err(Errno::EXIST) => return Ok(()),
-            created => created?,
+        if !is_plain(path) {
+            return Err(io::Error::other("it leads out of the copy"));
         }
-        if self.summary.outward_link.is_none() && leads_out(target, depth) {
-            self.summary.outward_link = Some((self.path.clone(), target.to_owned()));
-        }
-
-        if self.keeps_owners {
-            let uid = Uid::from_raw_unchecked(record.uid);
-            let gid = Gid::from_raw_unchecked(record.gid);
-            rustix::fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
+        let missing = path.ancestors().take_while(|it| !state.directories.contains_key(*it));
+        for path in missing.collect::<Vec<_>>().into_iter().rev() {
+            rustix::fs::mkdirat(&self.directory, staged(path), Mode::from_raw_mode(0o777))?;
+            state.directories.insert(path.to_owned(), None);
         }
         Ok(())
     }
 
-    fn set_attributes(&self, file: &File, record: &Record, mode_mask: u32) -> io::Result<()> {
-        if self.keeps_owners {
-            fchown(file, Some(record.uid), Some(record.gid))?;
-        }
-        file.set_permissions(Permissions::from_mode(record.mode & mode_mask))?;
+    /// Creates the directories above an entry, and returns its path in the hidden directory.
+    fn prepare(&self, path: &Path) -> io::Result<PathBuf> {
+        path.parent().map_or(Ok(()), |parent| self.create_directories(parent))?;
+        Ok(staged(path))
+    }
 
-        let time =
-            Timespec { tv_sec: record.modified_seconds, tv_nsec: record.modified_nanoseconds };
-        Ok(rustix::fs::futimens(file, &Timestamps { last_access: time, last_modification: time })?)
+    fn add_directory(&self, entry: &Entry) -> io::Result<()> {
+        self.create_directories(&entry.path)?;
+        let is_protected =
+            self.keeps_owners && matches!(self.purpose, Purpose::Copy(Overlap::Strictest));
+        let mut state = self.state();
+        let known = state.directories.entry(entry.path.clone()).or_default();
+        *known = Some(match known.take() {
+            Some(earlier) if is_protected => strictest(earlier, entry.clone())?,
+            _ => entry.clone(),
+        });
+        Ok(())
+    }
+
+    /// Adds a file or a link, which `create` makes at a path in the hidden directory.
+    fn add_leaf(
+        &self,
+        entry: &Entry,
+        create: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let created = create(&self.prepare(&entry.path)?);
+        let mut state = self.state();
+        match created {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists && state.has_tree => {
+                return Ok(());
+            }
+            created => created?,
+        }
+
+        let summary = &mut state.summary;
+        summary.files += 1;
+        summary.bytes += entry.size();
+        if let Kind::Link(target) = &entry.kind
+            && leads_out(target, entry.path.iter().skip(1).count())
+        {
+            summary.outward_link.get_or_insert_with(|| (entry.path.clone(), target.clone()));
+        }
+        Ok(())
+    }
+
+    /// Long runs of zeros become holes.
+    fn write_file(&self, path: &Path, entry: &Entry, content: &mut dyn BufRead) -> io::Result<()> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let file =
+            File::from(rustix::fs::openat(&self.directory, path, flags, Mode::RUSR | Mode::WUSR)?);
+
+        let mut offset = 0;
+        let mut has_holes = false;
+        for_each_piece(content, entry.size(), |piece| {
+            if piece.len() < MIN_HOLE_BYTES || *piece != ZEROS[..piece.len()] {
+                file.write_all_at(piece, offset)?;
+            } else if !std::mem::replace(&mut has_holes, true) {
+                file.set_len(entry.size())?;
+            }
+            offset += piece.len() as u64;
+            if let Purpose::Download(on_bytes) = &self.purpose {
+                on_bytes(piece.len());
+            }
+            Ok(())
+        })?;
+        self.set_attributes(&file, entry)
+    }
+
+    fn write_link(&self, path: &Path, entry: &Entry, target: &Path) -> io::Result<()> {
+        let directory = &self.directory;
+        rustix::fs::symlinkat(target, directory, path)?;
+        if self.keeps_owners {
+            let uid = Uid::from_raw_unchecked(entry.uid);
+            let gid = Gid::from_raw_unchecked(entry.gid);
+            rustix::fs::chownat(directory, path, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+        if matches!(self.purpose, Purpose::Download(_)) {
+            let mark = times(Timespec { tv_sec: 0, tv_nsec: 0 });
+            rustix::fs::utimensat(directory, path, &mark, AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+        Ok(())
+    }
+
+    /// Gives the directories their attributes, which may close them. So this comes after the last
+    /// entry, and goes from the inside out. The top stays open to its owner until `move_top`
+    /// has run, because renaming a directory writes to it.
+    pub(super) fn seal(&self, move_top: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let mut directories = std::mem::take(&mut self.state().directories);
+        let open = |path: &Path| open_directory(&self.directory, &staged(path));
+        let top = directories.remove(Path::new("")).flatten();
+        for entry in directories.values().rev().flatten() {
+            let sealed = open(&entry.path).and_then(|it| self.set_attributes(&it, entry));
+            sealed.map_err(with_path(&self.destination.join(&entry.path)))?;
+        }
+
+        let Some(entry) = top else { return move_top() };
+        let top = open(&entry.path)?;
+        self.set_attributes(&top, &Entry { mode: entry.mode | 0o700, ..entry.clone() })?;
+        move_top()?;
+        self.set_attributes(&top, &entry)
+    }
+
+    fn set_attributes(&self, file: &File, entry: &Entry) -> io::Result<()> {
+        if self.keeps_owners {
+            fchown(file, Some(entry.uid), Some(entry.gid))?;
+        }
+        let mode = match (&entry.kind, &self.purpose) {
+            (Kind::Directory, Purpose::Download(_)) => {
+                return file.set_permissions(Permissions::from_mode(entry.mode & 0o777 | 0o700));
+            }
+            (Kind::Directory, Purpose::Copy(_)) => entry.mode & DIRECTORY_MODE_MASK,
+            _ => entry.mode & FILE_MODE_MASK,
+        };
+        file.set_permissions(Permissions::from_mode(mode))?;
+        Ok(rustix::fs::futimens(file, &times(entry.modified))?)
     }
 }
 
+/// Returns the path of an entry in the hidden directory.
+fn staged(path: &Path) -> PathBuf {
+    join(Path::new(TOP), path)
+}
+
+fn times(time: Timespec) -> Timestamps {
+    Timestamps { last_access: time, last_modification: time }
+}
+
 /// Returns the attributes of a directory that has the entries of two. See [`Overlap::Strictest`].
-fn strictest(earlier: Record, later: Record) -> io::Result<Record> {
+fn strictest(earlier: Entry, later: Entry) -> io::Result<Entry> {
     let is_public = |mode: u32| mode & PUBLIC_MODE == PUBLIC_MODE;
     if is_public(earlier.mode) {
         Ok(later)
@@ -292,7 +294,7 @@ fn strictest(earlier: Record, later: Record) -> io::Result<Record> {
         Ok(earlier)
     } else if earlier.uid == later.uid {
         let granted = if earlier.gid == later.gid { earlier.mode } else { 0 };
-        Ok(Record { mode: later.mode & (granted | !NON_OWNER_MODE), ..later })
+        Ok(Entry { mode: later.mode & (granted | !NON_OWNER_MODE), ..later })
     } else {
         let message = format!(
             "it is private to the Unix account {} on one node and to {} on another, so its parts \
@@ -331,8 +333,11 @@ mod tests {
             ([(1, 1, 0o770), (1, 2, 0o770)], Some((1, 0o700))),
             ([(1, 1, 0o700), (2, 1, 0o700)], None),
         ] {
-            let [earlier, later] =
-                parts.map(|(uid, gid, mode)| Record { uid, gid, mode, ..Record::default() });
+            let [earlier, later] = parts.map(|(uid, gid, mode)| Entry {
+                uid,
+                gid,
+                ..Entry::new(PathBuf::new(), Kind::Directory, mode)
+            });
             let merged = strictest(earlier, later).ok().map(|it| (it.uid, it.mode));
             assert_eq!(merged, expected, "{parts:?}");
         }

@@ -1,16 +1,18 @@
 mod properties;
 
 use std::fs::{self, File, Permissions};
+use std::io::Write;
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use muster_blobs::{BlobChunk, Chunks};
 use muster_disk::Durability;
 use tokio_stream::StreamExt as _;
-use xxhash_rust::xxh3::xxh3_128;
 
-use super::record::{Kind, Record};
+use super::chunks::CHUNK_BYTES;
 use super::*;
 
 fn stream_of(directory: &Path) -> Chunks {
@@ -18,12 +20,28 @@ fn stream_of(directory: &Path) -> Chunks {
     send(move |sender| sender.write(directory.as_fd()))
 }
 
-fn replay(chunks: Vec<BlobChunk>) -> Chunks {
-    Box::pin(tokio_stream::iter(chunks).map(Ok))
+fn replay(data: &[u8], chunk_bytes: usize) -> Chunks {
+    let chunk = |data: &[u8]| BlobChunk { data: data.to_vec().into(), ..BlobChunk::default() };
+    Box::pin(tokio_stream::iter(Vec::from_iter(data.chunks(chunk_bytes).map(chunk))).map(Ok))
+}
+
+fn bytes_of(directory: &Path) -> Vec<u8> {
+    let mut data = Vec::new();
+    Writer::with(&mut data, |writer| writer.write(File::open(directory)?.as_fd())).unwrap();
+    data
+}
+
+/// Encodes entries as they are. Each file consists of sevens.
+fn encode(entries: &[Entry]) -> Vec<u8> {
+    let mut data = Vec::new();
+    let mut content = io::BufReader::new(io::repeat(7));
+    Writer::with(&mut data, |it| entries.iter().try_for_each(|entry| it.add(entry, &mut content)))
+        .unwrap();
+    data
 }
 
 async fn copy(chunks: Chunks, target: &Path) -> Result<Summary, Error> {
-    Staging::new(target)?.receive(chunks).await?.commit(Durability::Buffered)
+    Staging::new(target, Overlap::Last)?.receive(chunks).await?.commit(Durability::Buffered)
 }
 
 /// Describes a tree with the system's own tools.
@@ -50,15 +68,16 @@ async fn a_copy_has_the_same_files_links_modes_and_times() {
     symlink("/etc", from.join("outside")).unwrap();
     fs::set_permissions(from.join("read-only/large"), Permissions::from_mode(0o751)).unwrap();
     fs::set_permissions(from.join("read-only"), Permissions::from_mode(0o555)).unwrap();
+    fs::set_permissions(from, Permissions::from_mode(0o550)).unwrap();
 
     let target = to.path().join("copy");
     let summary = copy(stream_of(from), &target).await.unwrap();
 
     assert_eq!(describe(&target), describe(from));
     let outward_link = Some(("outside".into(), "/etc".into()));
-    assert_eq!(summary, Summary { files: 601, bytes: 700_000 + 599 * 300, outward_link });
+    assert_eq!(summary, Summary { files: 603, bytes: 700_000 + 599 * 300, outward_link });
     muster_disk::remove_tree(&target).unwrap();
-    muster_disk::remove_tree(&from.join("read-only")).unwrap();
+    muster_disk::remove_tree(from).unwrap();
     assert_eq!(fs::read_dir(to.path()).unwrap().count(), 0);
 }
 
@@ -66,51 +85,141 @@ async fn a_copy_has_the_same_files_links_modes_and_times() {
 async fn a_broken_or_damaged_stream_leaves_nothing() {
     let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     fs::write(from.path().join("model"), vec![7; 600_000]).unwrap();
-    let chunks: Vec<BlobChunk> = stream_of(from.path()).map(Result::unwrap).collect().await;
+    let mut data = bytes_of(from.path());
     let target = to.path().join("copy");
-    fs::create_dir(to.path().join(".copy.partial-killed")).unwrap();
 
-    for length in 0..chunks.len() {
-        let result = copy(replay(chunks[..length].to_vec()), &target).await;
+    for length in [0, 5, 20, 300_000, data.len() - 1] {
+        let result = copy(replay(&data[..length], CHUNK_BYTES), &target).await;
         assert!(matches!(result, Err(Error::Incomplete)), "{length}: {result:?}");
     }
-    let mut damaged = chunks;
-    damaged[1].data = vec![8; damaged[1].data.len()].into();
-    assert!(matches!(copy(replay(damaged), &target).await, Err(Error::Damaged)));
+    data[300_000] = 8;
+    assert!(matches!(copy(replay(&data, CHUNK_BYTES), &target).await, Err(Error::Damaged)));
+    let archive = replay(&[0; 1024], CHUNK_BYTES);
+    assert!(matches!(copy(archive, &target).await, Err(Error::OtherVersion)));
     assert_eq!(fs::read_dir(to.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn the_next_copy_removes_what_a_killed_one_has_left_but_not_a_running_one() {
+    let to = tempfile::tempdir().unwrap();
+    let start = || Staging::for_download(to.path(), Arc::new(drop)).unwrap();
+    let running = start();
+    running
+        .receiver()
+        .add(&Entry::new("file".into(), Kind::File { size: 1 }, 0o644), &mut &b"x"[..])
+        .unwrap();
+
+    // A copy of the directory has everything but the lock, as after a kill.
+    let killed = to.path().join(".muster-cp-killed");
+    let hidden = running.top().with_file_name("");
+    assert!(Command::new("cp").arg("-r").args([&hidden, &killed]).status().unwrap().success());
+
+    drop(start());
+    assert_eq!(fs::read_dir(to.path()).unwrap().count(), 1);
+    running.merge().unwrap();
+    assert_eq!(fs::read(to.path().join("file")).unwrap(), b"x");
+    assert_eq!(fs::read_dir(to.path()).unwrap().count(), 1);
 }
 
 #[tokio::test]
 async fn nothing_in_a_stream_is_written_outside_its_target() {
     let to = tempfile::tempdir().unwrap();
-    let record = |kind: Kind, name: &str| Record {
-        kind: kind.into(),
-        name: name.into(),
-        target: "..".into(),
-        ..Record::default()
-    };
-    for records in [
-        vec![record(Kind::File, "../escaped")],
-        vec![record(Kind::Directory, ".."), record(Kind::File, "escaped")],
-        vec![
-            record(Kind::Link, "up"),
-            record(Kind::Directory, "up"),
-            record(Kind::File, "escaped"),
-        ],
+    let entry = |kind: Kind, path: &str| Entry::new(path.into(), kind, 0o777);
+    let file = |path| entry(Kind::File { size: 1 }, path);
+    let link = |path| entry(Kind::Link(to.path().into()), path);
+    for entries in [
+        vec![file("../../escaped")],
+        vec![file(to.path().join("escaped").to_str().unwrap())],
+        vec![link("up"), file("up/escaped")],
+        vec![link("up"), entry(Kind::Directory, "up/"), file("up/escaped")],
+        vec![link(""), file("escaped")],
     ] {
-        let mut data = Vec::new();
-        for record in records {
-            record.append_to(&mut data);
-        }
-        let digest = xxh3_128(&data).to_be_bytes().to_vec();
-        let chunks = vec![
-            BlobChunk { data: data.into(), ..BlobChunk::default() },
-            BlobChunk { digest, ..BlobChunk::default() },
-        ];
-
-        assert!(copy(replay(chunks), &to.path().join("copy")).await.is_err());
+        assert!(copy(replay(&encode(&entries), 16), &to.path().join("copy")).await.is_err());
         assert_eq!(fs::read_dir(to.path()).unwrap().count(), 0);
     }
+}
+
+/// Changes a file as soon as its first bytes are written.
+struct Meddling<F> {
+    change: Option<F>,
+    bytes: Vec<u8>,
+}
+
+impl<F: FnOnce()> Write for Meddling<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if bytes.len() == CHUNK_BYTES
+            && let Some(change) = self.change.take()
+        {
+            change();
+        }
+        self.bytes.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn large_file(path: &Path) -> File {
+    let mut file = File::create(path).unwrap();
+    file.write_all(&vec![b'x'; 1_000_000]).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    file
+}
+
+/// Sends a chosen file twice, and returns the sizes that arrive.
+fn received(change: impl FnOnce(&File)) -> [Result<u64, Missed>; 2] {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("log");
+    let file = large_file(&path);
+    let mut output = Meddling { change: Some(|| change(&file)), bytes: Vec::new() };
+    let files = (0..2).map(|_| File::open(&path));
+    Writer::with(&mut output, |writer| writer.write_chosen(files)).unwrap();
+
+    let mut sizes = Vec::new();
+    let missed = read_chosen(&mut &output.bytes[..], &[PathBuf::new(), PathBuf::new()], |it, _| {
+        sizes.push(it.size());
+        Ok(())
+    });
+    let mut missed = missed.unwrap();
+    [0, 1].map(|at| missed.remove(&at).map_or(Ok(sizes[at]), Err))
+}
+
+#[test]
+fn a_chosen_file_that_changes_harms_no_other() {
+    let grown = received(|file| file.set_len(1_500_000).unwrap());
+    assert_eq!(grown, [Ok(1_000_000), Ok(1_500_000)]);
+
+    let shrunk = received(|file| file.set_len(10).unwrap());
+    assert_eq!(shrunk, [Err(Missed::Changed), Ok(10)]);
+
+    let rewritten = received(|file| file.write_all_at(b"new", 0).unwrap());
+    assert_eq!(rewritten, [Err(Missed::Changed), Ok(1_000_000)]);
+}
+
+#[test]
+fn a_directory_is_not_sent_while_a_file_in_it_grows() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = large_file(&directory.path().join("log"));
+    let output = Meddling { change: Some(|| file.set_len(1_500_000).unwrap()), bytes: Vec::new() };
+    let sent = Writer::with(output, |writer| writer.write(File::open(&directory)?.as_fd()));
+    assert_eq!(sent.unwrap_err().to_string(), "log: it changed while it was copied");
+}
+
+#[tokio::test]
+async fn a_browser_gets_a_single_file_as_it_is_and_its_end_only_if_it_is_whole() {
+    let data = encode(&[Entry::new(PathBuf::new(), Kind::File { size: 700 }, 0o644)]);
+    let convert = |data: &[u8]| {
+        let tree = tokio_stream::once(Ok(data.to_vec().into()));
+        for_browser(Box::pin(tree), "model".into())
+    };
+
+    let (chunks, size) = convert(&data);
+    assert_eq!(chunks.map(Result::unwrap).collect::<Vec<_>>().await.concat(), [7; 700]);
+    assert_eq!(size.await, Ok(700));
+
+    let (mut chunks, _) = convert(&data[..data.len() - 1]);
+    assert!(chunks.next().await.unwrap().is_err());
 }
 
 #[tokio::test]
@@ -123,7 +232,11 @@ async fn two_streams_are_merged_and_the_first_has_precedence() {
     }
 
     let target = to.path().join("copy");
-    let staging = Staging::new(&target).unwrap().receive(stream_of(first.path())).await.unwrap();
+    let staging = Staging::new(&target, Overlap::Last)
+        .unwrap()
+        .receive(stream_of(first.path()))
+        .await
+        .unwrap();
     staging.receive(stream_of(second.path())).await.unwrap().commit(Durability::Buffered).unwrap();
 
     let read = |name| fs::read_to_string(target.join("model").join(name)).unwrap();

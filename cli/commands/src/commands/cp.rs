@@ -1,14 +1,13 @@
 //! `muster cp`: copies files between this machine and a notebook or a rank.
 
 mod addresses;
-mod archives;
 mod code;
 mod pack;
 mod progress;
 mod remote;
-mod staging;
 #[cfg(test)]
 mod tests;
+mod trees;
 mod written;
 
 use std::ffi::{OsStr, OsString};
@@ -19,7 +18,8 @@ use std::process::ExitCode;
 
 use clap::Args;
 use muster_client::{Client, JobPhases as _, api};
-use muster_folders::outputs::{StagingDirectory, with_path};
+use muster_folders::outputs::with_path;
+use muster_folders::tree::Summary;
 use muster_kinds::Resource;
 use muster_model::{ObjectMeta, ReplicaPath, RunNumber, StorageUri, has_scheme};
 use serde_json::json;
@@ -28,6 +28,7 @@ use self::addresses::Source;
 pub(super) use self::addresses::with_scheme;
 pub(super) use self::progress::Counter;
 use self::remote::Remote;
+use self::written::SavedVersions;
 pub(super) use self::written::{Coverage, check_destination, directory, download_listing, fetch};
 use crate::args::{Format, Global, Output};
 use crate::cluster::objects::parse;
@@ -68,6 +69,12 @@ pub(crate) struct Copy {
 pub(super) struct Copied {
     files: usize,
     bytes: u64,
+}
+
+impl From<Summary> for Copied {
+    fn from(Summary { files, bytes, .. }: Summary) -> Self {
+        Self { files: files as usize, bytes }
+    }
 }
 
 /// `[KIND/]JOB[/RANK]:PATH`
@@ -202,7 +209,9 @@ pub(super) async fn copy_one(
     }
 
     let copied = match (source, remote_destination) {
-        (Source::Outputs(job), _) => download_outputs(global, job, target).await?,
+        (Source::Outputs(job), _) => {
+            download_outputs(global, job, target, SavedVersions::Copied).await?
+        }
         (Source::InReplica(source), _) => {
             let path = exact_path(argument, &source.path);
             let to = local_destination(path, &source.job, target)?;
@@ -284,13 +293,11 @@ async fn download(
     let client = connect(global)?;
     let Resolved { target, is_notebook } = source.resolve(&client, global, Intent::Use).await?;
     if is_notebook {
-        let staging = StagingDirectory::new(to)?;
         let counter = Counter::default();
+        let staging = counter.staging(to)?;
         let remote = Remote { client: &client, target, path: as_text(path.as_os_str())? };
-        let copy = remote.download(staging.path(), &counter);
-        let copied = counter.show_during(&format!("copying to {}", to.display()), copy).await?;
-        staging.commit(to)?;
-        return Ok(copied);
+        counter.show_copy(to, remote.download(staging.receiver())).await?;
+        return Ok(staging.merge()?.into());
     }
 
     // The nodes themselves read a job's files, also when the job has ended.
@@ -306,14 +313,19 @@ async fn download(
 }
 
 /// Copies all that a job has written into the directory `to`.
-async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copied, Failure> {
+async fn download_outputs(
+    global: &Global,
+    job: &str,
+    to: &Path,
+    saved: SavedVersions,
+) -> Result<Copied, Failure> {
     let client = connect(global)?;
     let [kind, job, replica, path] = ["", job, "", ""].map(str::to_owned);
     let source = Location { kind, job, replica, path };
     let (job, _) = job_of(source.resolve(&client, global, Intent::Use).await?.target);
     let tmp = written::TmpOfShared::Required;
     let in_place = written::FilesInPlace::Copied;
-    let download = written::download_outputs(&client, &job, to, tmp, in_place);
+    let download = written::download_outputs(&client, &job, to, tmp, in_place, saved);
     let (copied, _) = until_interrupted(download).await?;
     copied.ok_or_else(|| {
         Failure::usage(format!(
@@ -325,7 +337,8 @@ async fn download_outputs(global: &Global, job: &str, to: &Path) -> Result<Copie
     })
 }
 
-/// Copies a path of a job, or all its outputs if that is empty. Warns if the job may still write.
+/// Copies a path of a job, or the current versions of all its outputs if that is empty. Warns if
+/// the job may still write.
 pub(super) async fn download_from_job(
     client: &Client,
     global: &Global,
@@ -341,7 +354,7 @@ pub(super) async fn download_from_job(
     }
 
     if path.is_empty() {
-        download_outputs(global, name, to).await.map(drop)
+        download_outputs(global, name, to, SavedVersions::Skipped).await.map(drop)
     } else {
         download(global, &source, Path::new(path), to).await.map(drop)
     }
@@ -383,10 +396,4 @@ async fn upload(global: &Global, source: &Path, to: &Location) -> Result<Copied,
     let counter = Counter::default();
     let message = format!("copying {}", source.display());
     counter.show_during(&message, remote.upload(source, name, &counter)).await
-}
-
-/// The error for files that exceed the room for them.
-pub(super) fn too_large(max_bytes: u64) -> io::Error {
-    let limit = indicatif::DecimalBytes(max_bytes);
-    io::Error::other(format!("they need more than the {limit} that are left"))
 }

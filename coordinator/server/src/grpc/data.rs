@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use muster_apiserver::{Caller, audit, status_of};
+use muster_apiserver::{Caller, audit, status_of, with_code};
 use muster_controllers::held_jobs;
 use muster_driver::{Clock, DriverError};
 use muster_model::data::{DataKind, DataRefusal};
-use muster_model::{AccessRole, JobId, Namespace, NodeId, Reason, ResourceName};
+use muster_model::{
+    AccessRole, ErrorCode, JobId, Namespace, NodeId, Reason, Release, ResourceName,
+};
 use muster_proto::v1 as wire;
 use muster_proto::v1::data_item::State as ItemState;
 use muster_state::{
     Body, DataCommand, DataKey, DataPhase, DataRecord, DataRole, Node, Place, State,
 };
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::api::ApiContext;
 use super::apply;
@@ -152,6 +154,7 @@ impl Listing {
             capacity: answer.map(|answer| answer.capacity),
             available: answer.map(|answer| answer.available),
             held_jobs: None,
+            release: Release::of_version(&node.version).to_string(),
         }
     }
 }
@@ -236,6 +239,7 @@ pub(super) async fn start_move(
     };
     let found = context.read(find).await?;
     let (targets, key) = found.map_err(|reason| status_of(&DriverError::Rejected(reason)))?;
+    let targets = context.read(|state| of_same_release(state, &request.node, targets)).await??;
     submit(context, &[], DataCommand::StartMove { key: key.clone(), targets }).await?;
 
     let reply = context.driver.read_applied(|state| {
@@ -244,6 +248,34 @@ pub(super) async fn start_move(
         Some(wire::MoveDataReply { target, is_nested: state.is_being_nested(&key) })
     });
     Ok(reply.unwrap_or_default())
+}
+
+/// Leaves out the nodes that cannot read what `source` sends, and refuses if no other can take it.
+fn of_same_release(
+    state: &State,
+    source: &str,
+    mut targets: Vec<NodeId>,
+) -> Result<Vec<NodeId>, Status> {
+    let Some(from) = state.node_id(source).and_then(|id| state.node(id)) else {
+        return Ok(targets);
+    };
+    let release = |node: &Node| Release::of_version(&node.version);
+    let mut nodes = targets.iter().filter_map(|id| state.node(*id));
+    let is_open =
+        |node: &Node| node.phase.is_ready() && node.cordoned.is_none() && node.name != from.name;
+    if nodes.clone().all(|node| !is_open(node) || release(node) != release(from))
+        && let Some(to) = nodes.find(|node| is_open(node))
+    {
+        let older = if release(from) < release(to) { from } else { to };
+        let message = format!(
+            "nodes {source} and {} run different versions of Muster, so no files can move between \
+             them; upgrade the agent of {} in place, which keeps its files and its jobs",
+            to.name, older.name
+        );
+        return Err(with_code(Code::FailedPrecondition, ErrorCode::DATA_REFUSED, message));
+    }
+    targets.retain(|id| state.node(*id).is_some_and(|node| release(node) == release(from)));
+    Ok(targets)
 }
 
 /// Orders the named nodes, or all, so that those come first on which the same jobs can run.

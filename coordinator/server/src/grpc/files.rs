@@ -1,12 +1,16 @@
 //! The `GetFiles` and `GetParentFolder` calls: stream files that ranks have written from their node
 //! to a client, or to the node of a trial that continues from them.
 
-use std::path::Path;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
 use muster_apiserver::{Caller, audit, caller, require_own_account, status_of, with_code};
 use muster_driver::Driver;
+use muster_folders::outputs::read_all;
+use muster_folders::tree;
 use muster_model::{AccessRole, ErrorCode, JobId, NodeId, Rank, Release, ReplicaId, Uid};
 use muster_proto::v1 as wire;
 use muster_sessions::AgentCalls;
@@ -17,7 +21,7 @@ use tonic::{Code, Request, Status};
 use super::api::ApiContext;
 use super::apply::namespace;
 
-/// The chunks of a tar archive.
+/// The chunks of a tree, or of another answer about files.
 pub(crate) type Chunks =
     std::pin::Pin<Box<dyn Stream<Item = Result<wire::FilesPiece, Status>> + Send + 'static>>;
 
@@ -27,18 +31,20 @@ pub(super) async fn files(
     request: Request<wire::GetFilesRequest>,
 ) -> Result<Chunks, Status> {
     let caller = caller(&request)?;
-    let wire::GetFilesRequest { kind, namespace: job_namespace, name, replica, files } =
+    let wire::GetFilesRequest { kind, namespace: job_namespace, name, replica, path } =
         request.into_inner();
     let scope = namespace(&job_namespace)?;
     audit::object("jobs", scope.as_str(), &name);
     caller.require(AccessRole::Editor, Some(&scope), "read files of jobs")?;
 
     let (id, _) = context.find(&kind, &job_namespace, &name).await?;
+    let path = PathBuf::from(OsStr::from_bytes(&path.ok_or_else(outdated_client)?));
+    let text = path.display().to_string();
     let wanted = replica.clone();
     let location = context.read(move |state| {
         let job = state.job(id)?;
         let rank = super::programs::find_rank(job, &wanted)?;
-        let source = FileSource::of(state, id, rank, files.unwrap_or_default())?;
+        let source = FileSource::of(state, id, rank, &path)?;
         Some((require_own_account(&caller, job), source))
     });
 
@@ -48,20 +54,9 @@ pub(super) async fn files(
     };
 
     permission?;
-    if let Some(files) = &request.files {
-        if files.written {
-            let message = format!(
-                "this client is older than {}; install version {} of Muster on this machine",
-                Release::PREVIOUS,
-                Release::CURRENT
-            );
-            return Err(with_code(Code::FailedPrecondition, ErrorCode::MEMBERS_TOO_OLD, message));
-        }
-        let check =
-            |state: &State| state.check_without_list(state.job(id)?, &name, &files.path).err();
-        if let Some(refusal) = context.read(check).await? {
-            return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, refusal.to_string()));
-        }
+    let check = |state: &State| state.check_without_list(state.job(id)?, &name, &text).err();
+    if let Some(refusal) = context.read(check).await? {
+        return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, refusal.to_string()));
     }
 
     let has_started = request.generation > 0;
@@ -74,6 +69,12 @@ pub(super) async fn files(
         };
         with_code(Code::NotFound, ErrorCode::NOT_FOUND, message)
     })))
+}
+
+/// Refuses a client that expects files in another encoding.
+pub(super) fn outdated_client() -> Status {
+    let message = tree::Error::OtherVersion.to_string();
+    with_code(Code::FailedPrecondition, ErrorCode::MEMBERS_TOO_OLD, message)
 }
 
 /// Streams the trial folder of a job's parent to the agent that prepares a replica of that job.
@@ -112,6 +113,13 @@ fn locate_parent(
         return Err(denied());
     }
 
+    if state
+        .node(replica.node)
+        .is_some_and(|own| Release::of_version(&own.version) < Release::CURRENT)
+    {
+        return Err(Status::unavailable(tree::Error::OtherVersion.to_string()));
+    }
+
     let parent = job.gang.role(replica.role).pod.options().parent_job().ok_or_else(denied)?;
     let deleted = || Status::not_found("its job has been deleted");
     let (parent_id, parent) = job_with(parent).ok_or_else(deleted)?;
@@ -121,15 +129,10 @@ fn locate_parent(
         return Err(denied());
     }
 
-    let rank = parent.gang.measured_rank();
-    let files = wire::FilesWanted {
-        path: ".".into(),
-        name: "folder".into(),
-        in_trial_folder: true,
-        ..wire::FilesWanted::default()
-    };
-
-    FileSource::of(state, parent_id, rank, files).ok_or_else(deleted)
+    let source = FileSource::of(state, parent_id, parent.gang.measured_rank(), Path::new("."));
+    let mut source = source.ok_or_else(deleted)?;
+    source.request.files.get_or_insert_default().in_trial_folder = true;
+    Ok(source)
 }
 
 /// A request for files, and the node that has them if that is known.
@@ -139,29 +142,19 @@ pub(crate) struct FileSource {
 }
 
 impl FileSource {
-    pub(crate) fn of(
-        state: &State,
-        id: JobId,
-        rank: Rank,
-        mut files: wire::FilesWanted,
-    ) -> Option<Self> {
+    pub(crate) fn of(state: &State, id: JobId, rank: Rank, path: &Path) -> Option<Self> {
         let job = state.job(id)?;
         let gang = state.gang(id)?;
         let trial_folder = job.gang.role(job.gang.place(rank)?.0).pod.trial_folder();
-        let inside = trial_folder.and_then(|folder| {
-            Some(Path::new(&files.path).strip_prefix(folder).ok()?.display().to_string())
-        });
-        if let Some(inside) = inside {
-            files.path = inside;
-            files.in_trial_folder = true;
-        }
-        files.directory = job.submit_dir.clone().unwrap_or_default();
+        let inside = trial_folder.and_then(|folder| path.strip_prefix(folder).ok());
+        let directory = job.submit_dir.clone().unwrap_or_default();
         let record = state.replica(ReplicaId { job: id, rank });
         let request = wire::FilesCall {
             job_uid: job.uid.to_string(),
             replica: job.gang.rank_name(rank),
             generation: record.map_or(gang.generation, |record| record.fence.generation).0,
-            files: Some(files),
+            files: Some(wire::FilesWanted { directory, in_trial_folder: inside.is_some() }),
+            outputs: Some(read_all(inside.unwrap_or(path))),
             ..wire::FilesCall::default()
         };
         Some(Self { node: record.map(|record| state.node_with_files(job, record.node)), request })

@@ -1,7 +1,7 @@
 //! Brings the files of a new version into the folder store.
 //!
 //! The coordinator opens no file of a job itself. The job's nodes read them with its rights, and
-//! send them as tar archives, which are split into parts as they arrive.
+//! send them as trees, which are split into parts as they arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,14 +13,14 @@ use muster_apimachinery::ApiStatus;
 use muster_apiserver::{Caller, RestContext};
 use muster_controllers::{ModelOutput, OutputFiles};
 use muster_disk::{FileSystem, human_size};
-use muster_folders::outputs::Rivals;
+use muster_folders::outputs::{Rivals, read_all};
 use muster_folders::{Digest, EntryKind, FolderWriter, ModelFiles, Store};
 use muster_kinds::models::VersionOrigin;
 use muster_model::observation::OtherRuns;
 use muster_model::{JobId, ModelLocation, Namespace, Shards, Uid};
 use muster_proto::v1 as wire;
 use muster_state::State;
-use muster_web::{ArtifactContent, read_artifact};
+use muster_web::read_artifact;
 use serde::Deserialize;
 use tokio::task::{JoinError, spawn_blocking};
 
@@ -190,14 +190,8 @@ impl<'a> Importer<'a> {
                 self.checkpoint(*job, folders, *shards, path).await?
             }
             OutputFiles::Artifact { task, uri } => {
-                let content = read_artifact(self.context, caller, namespace, task, uri).await;
-                let name = file_name(uri);
-                match content.map_err(ImportError::Artifact)? {
-                    ArtifactContent::File { size, chunks } => {
-                        self.receiver.file(name, size, chunks).await?
-                    }
-                    ArtifactContent::Archive(chunks) => self.receiver.archive(name, chunks).await?,
-                }
+                let tree = read_artifact(self.context, caller, namespace, task, uri).await;
+                self.receiver.tree(file_name(uri), tree.map_err(ImportError::Artifact)?).await?
             }
         };
 
@@ -239,12 +233,7 @@ impl<'a> Importer<'a> {
         // All nodes see any other location alike.
         let is_listed =
             listed_path.is_some() || matches!(location, ModelLocation::JobFolder { .. });
-        let path = match listed_path {
-            Some(path) => path.to_owned(),
-            None => {
-                first.request.files.as_ref().map(|files| files.path.clone()).unwrap_or_default()
-            }
-        };
+        let path = listed_path.map_or_else(|| path_of(&first), str::to_owned);
         let mut listing = match nodes {
             Some(nodes) if selected == ModelFiles::Outputs => {
                 nodes.with_files_in_place().list().await
@@ -263,8 +252,7 @@ impl<'a> Importer<'a> {
         warnings.extend(listing.warnings());
         warnings.extend(listing.submitted_warning());
         let writers = Writers::of(&listing);
-        let archive = listing.into_archive("model".into(), Rivals::Skip);
-        Ok((self.receiver.archive(file_name(&path), archive).await?, writers))
+        Ok((self.receiver.tree(file_name(&path), listing.into_tree(Rivals::Skip)).await?, writers))
     }
 
     /// Whether the files are known to have the weights of a checkpoint. They are not if no node has
@@ -404,21 +392,17 @@ impl<'a> Importer<'a> {
             _ => return Err(ImportError::OutOfReach),
         };
         let path: PathBuf = start.join(path).components().collect();
-        let wanted = wire::FilesWanted {
-            path: path.display().to_string(),
-            name: "model".into(),
-            directory,
-            ..wire::FilesWanted::default()
-        };
+        let wanted = wire::FilesWanted { directory, in_trial_folder: false };
 
         let mut sources = Vec::new();
         let mut nodes = BTreeSet::new();
         for (rank, ..) in job.gang.ranks() {
             // Without the record of a replica, its node is found by asking all.
-            if let Some(mut source) = FileSource::of(self.state, id, rank, wanted.clone())
+            if let Some(mut source) = FileSource::of(self.state, id, rank, &path)
                 && source.node.is_none_or(|node| nodes.insert(node))
             {
                 source.request.files = Some(wanted.clone());
+                source.request.outputs = Some(read_all(&path));
                 source.request.claims_of.clone_from(&claims_of);
                 sources.push(source);
             }
@@ -428,12 +412,13 @@ impl<'a> Importer<'a> {
 
     async fn read(
         &self,
-        FileSource { node, request }: FileSource,
+        source: FileSource,
         selected: Option<ModelFiles>,
     ) -> Result<Files, ImportError> {
-        let name = file_name(request.files.as_ref().map_or("", |files| &files.path));
+        let name = file_name(&path_of(&source));
+        let FileSource { node, request } = source;
         let chunks = self.context.calls.read_files(node, request).map_err(io::Error::other);
-        Receiver { selected, ..self.receiver.clone() }.archive(name, chunks.boxed()).await
+        Receiver { selected, ..self.receiver.clone() }.tree(name, chunks.boxed()).await
     }
 
     async fn finish(self, files: Contents) -> Result<Imported, ImportError> {
@@ -459,6 +444,11 @@ impl<'a> Importer<'a> {
         let digest = finishing.await??;
         Ok(Imported { digest, bytes, files: count as u64, file, _writer: self.receiver.writer })
     }
+}
+
+fn path_of(source: &FileSource) -> String {
+    let path = source.request.outputs.as_ref().map(|question| question.path());
+    String::from_utf8_lossy(path.unwrap_or_default()).into_owned()
 }
 
 fn file_name(path: &str) -> PathBuf {

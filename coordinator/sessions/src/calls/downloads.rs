@@ -22,7 +22,7 @@ impl AgentCalls {
         LogReader(self.download(node, move || Call::Log(log.clone())))
     }
 
-    /// Reads a tar archive of a replica's files from a node, or from whichever node has them.
+    /// Asks a question about files of a node, or of whichever node has them.
     pub fn read_files(
         self: &Arc<Self>,
         node: Option<NodeId>,

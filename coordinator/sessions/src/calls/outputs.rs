@@ -181,7 +181,7 @@ impl Agent {
             job_uid: job.uid.to_string(),
             replica: job.gang.rank_name(holder.rank),
             generation: replica.map_or(0, |replica| replica.fence.generation.0),
-            files: Some(wire::FilesWanted { directory, ..wire::FilesWanted::default() }),
+            files: Some(wire::FilesWanted { directory, in_trial_folder: false }),
             is_private: job.has_private_workspace(),
             ..wire::FilesCall::default()
         };

@@ -1,4 +1,4 @@
-//! Finds a node that has an artifact, and asks it for an archive.
+//! Finds a node that has an artifact, and asks it for its tree.
 
 use std::io;
 
@@ -6,13 +6,14 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_apiserver::{Caller, RestContext, require_own_account};
 use muster_controllers::Runs;
+use muster_folders::outputs::read_all;
+use muster_folders::tree::chunks::ByteStream;
 use muster_model::{AccessRole, ISOLATION_LABEL, Namespace, NodeId, Rank, ReplicaId};
 use muster_pipelines::{StepFolder, TaskProgress};
 use muster_proto::v1 as wire;
 use muster_sessions::{FolderSurvey, Missing, Whereabouts};
 use muster_state::{Job, Node, State};
 
-use super::{ARCHIVE_ROOT, Chunks};
 use crate::subject::{Result, not_found};
 
 const FOREIGN_OWNER: &str = "belongs to neither your Unix account nor that of the namespace";
@@ -28,7 +29,7 @@ pub(super) struct NodeRequest<'a> {
 
 impl<'a> NodeRequest<'a> {
     /// Reads an output of a step whose job exists.
-    pub(super) async fn read(&self, job: &Job) -> Result<Chunks> {
+    pub(super) async fn read(&self, job: &Job) -> Result<ByteStream> {
         self.require_account(job)?;
         let Some(folder) = StepFolder::of_artifact(self.uri) else {
             return Ok(self.read_as(job));
@@ -52,29 +53,24 @@ impl<'a> NodeRequest<'a> {
     }
 
     /// Reads an output that a task has reused from a run that was deleted since.
-    pub(super) async fn read_reused(&self, task: &TaskProgress) -> Result<Chunks> {
+    pub(super) async fn read_reused(&self, task: &TaskProgress) -> Result<ByteStream> {
         let deleted = format!("The job that wrote {} was deleted", self.uri);
         let unreadable = || not_found(format!("{deleted}, so no node can read it."));
         let (Some(_), Some(folder)) = (&task.step, StepFolder::of_artifact(self.uri)) else {
             return Err(unreadable());
         };
-        if task.is_distributed {
+        let mut survey = self.survey(folder).await;
+        if task.is_distributed && survey.writers(folder).is_empty() {
             return Err(not_found(format!(
                 "{deleted}, so the nodes on which its ranks wrote are unknown. Run the pipeline \
                  again with --no-cache."
             )));
         }
-        let mut survey = self.survey(folder).await;
         if survey.locate(folder) == Whereabouts::Missing(Missing::Unknown) {
             return Err(unreadable());
         }
 
         let node = self.gather(&mut survey, folder).await?;
-        if let Some(silent) = survey.silent_node(node, folder) {
-            return Err(not_found(format!(
-                "{deleted}, and node {silent}, which does not respond, may have a part of it."
-            )));
-        }
         self.read_folder(&survey, node, folder)
     }
 
@@ -168,7 +164,7 @@ impl<'a> NodeRequest<'a> {
         survey: &FolderSurvey<'_>,
         node: NodeId,
         folder: StepFolder<'_>,
-    ) -> Result<Chunks> {
+    ) -> Result<ByteStream> {
         let owner = survey.owner(node, folder);
         match survey.producer(folder) {
             Some(producer) => {
@@ -179,11 +175,7 @@ impl<'a> NodeRequest<'a> {
         }
 
         let call = wire::FilesCall {
-            files: Some(wire::FilesWanted {
-                path: self.uri[folder.path.len()..].trim_start_matches('/').to_owned(),
-                name: ARCHIVE_ROOT.into(),
-                ..wire::FilesWanted::default()
-            }),
+            outputs: Some(read_all(self.uri[folder.path.len()..].trim_start_matches('/').as_ref())),
             step_folder: Some(survey.to_wire(folder)),
             // A folder of an unknown owner must not be read with the rights of any account.
             step_folder_owner: Some(owner.unwrap_or(0)),
@@ -193,19 +185,15 @@ impl<'a> NodeRequest<'a> {
     }
 
     /// Reads on the node on which a job ran, with that job's rights.
-    fn read_as(&self, job: &Job) -> Chunks {
+    fn read_as(&self, job: &Job) -> ByteStream {
         let replica = self.state.replica(ReplicaId { job: job.id, rank: Rank(0) });
         let generation = self.state.gang(job.id).map_or(0, |gang| gang.generation.0);
         let call = wire::FilesCall {
             job_uid: job.uid.to_string(),
             replica: job.gang.rank_name(Rank(0)),
             generation: replica.map_or(generation, |replica| replica.fence.generation.0),
-            files: Some(wire::FilesWanted {
-                path: self.uri.trim_start_matches('/').to_owned(),
-                name: ARCHIVE_ROOT.into(),
-                directory: "/".into(),
-                ..wire::FilesWanted::default()
-            }),
+            files: Some(wire::FilesWanted { directory: "/".into(), in_trial_folder: false }),
+            outputs: Some(read_all(self.uri.trim_start_matches('/').as_ref())),
             // The first component of such a path is the name of the claim.
             claims_of: self.uri.starts_with(Runs::CLAIM_ROOT).then(|| self.namespace.to_string()),
             ..wire::FilesCall::default()

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use muster_engine::{self as engine, Engine, PullError, login};
-use muster_model::PullPolicy;
 use muster_model::annotations::{
-    CONTAINERS, InvalidAnnotation, PodOptions, RUNTIME, RuntimeChoice,
+    CONTAINERS, ENVIRONMENT, InvalidAnnotation, PodOptions, RUNTIME, RuntimeChoice,
 };
+use muster_model::{JobOrigin, PullPolicy};
 use muster_shim::Failure;
 use muster_shim::machine::rights::{check_mounts, how_to_allow_mounts, is_root_of_container};
 
@@ -24,7 +24,7 @@ pub(super) enum RunFrom {
     Environment,
     /// The image itself.
     Image,
-    /// The image, or the host environment if the registry is unreachable.
+    /// The image, or the environment that stands for it if the registry is unreachable.
     ImageIfPossible,
 }
 
@@ -75,11 +75,12 @@ impl Containers {
     }
 
     /// Decides what a container runs from. `is_unmapped` is true if the image map has no rule for
-    /// the image.
+    /// the image, and `replaces_image` if the job would get the machine's programs without asking.
     pub(super) fn select_source(
         &self,
         request: &ImageRequest<'_>,
         is_unmapped: bool,
+        replaces_image: bool,
     ) -> Result<RunFrom, ImageError> {
         let options = PodOptions::new(request.annotations);
         let invalid = |error: InvalidAnnotation| ImageError::permanent(error.to_string());
@@ -98,10 +99,16 @@ impl Containers {
             RuntimeChoice::Auto if is_needed => RunFrom::Image,
             RuntimeChoice::Process => RunFrom::Environment,
             RuntimeChoice::Container => RunFrom::Image,
-            RuntimeChoice::Auto if !is_unmapped && request.has_command && !request.has_script => {
+            RuntimeChoice::Auto
+                if !replaces_image && request.has_command && !request.has_script =>
+            {
                 RunFrom::Environment
             }
             RuntimeChoice::Auto if self.engine_for(request).is_some() => RunFrom::Image,
+            RuntimeChoice::Auto if self.puller.is_none() && replaces_image => {
+                let reason = format!("this node cannot run containers ({})", how_to_allow_mounts());
+                return Err(unavailable(request, &reason));
+            }
             RuntimeChoice::Auto if self.puller.is_none() => RunFrom::Environment,
             RuntimeChoice::Auto if request.has_command => RunFrom::ImageIfPossible,
             RuntimeChoice::Auto => RunFrom::Image,
@@ -242,6 +249,22 @@ impl Containers {
     }
 }
 
+/// Returns the refusal to run the machine's programs in place of an image.
+pub(super) fn unavailable(request: &ImageRequest<'_>, reason: &str) -> ImageError {
+    let advice = match PodOptions::new(request.annotations).origin() {
+        JobOrigin::CommandLine => "leave out --image".to_owned(),
+        JobOrigin::Manifest => format!("give the pod template the annotation {ENVIRONMENT}: host"),
+    };
+    let reason = format!(
+        "image {} cannot run, because {reason}; to use the machine's own programs instead, \
+         {advice}, or start the agent with --runtime process",
+        request.image
+    );
+    // A job that has run before may find another node.
+    let permanent = !request.history.is_some_and(|history| history.has_run);
+    ImageError { reason, permanent, cause: None }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -261,8 +284,9 @@ mod tests {
             let request =
                 ImageRequest { has_command, has_script, ..ImageRequest::new("a", &annotations) };
             let containers = Containers::new(node, Some(socket.clone()), &[]);
-            let selected =
-                containers.select_source(&request, is_unmapped).map_err(|error| error.permanent)?;
+            let selected = containers
+                .select_source(&request, is_unmapped, is_unmapped)
+                .map_err(|error| error.permanent)?;
             Ok(selected == RunFrom::Image)
         };
 
@@ -285,7 +309,7 @@ mod tests {
         drop(listener);
         // A process that another test is spawning may briefly hold a copy of the socket.
         until("nobody listens", || {
-            (runs_image(Auto, None, (true, false, false)) == Ok(false)).then_some(())
+            (runs_image(Auto, None, (true, false, false)) == Err(true)).then_some(())
         });
     }
 }

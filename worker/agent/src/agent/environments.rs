@@ -18,7 +18,7 @@ use thiserror::Error;
 use tracing::warn;
 
 use super::caches::NodeCaches;
-use super::containers::{Containers, RunFrom};
+use super::containers::{self, Containers, RunFrom};
 use super::sent_folders::{self, SentFolders};
 use super::step_inputs::StepInputs;
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Images, Source};
@@ -187,12 +187,8 @@ impl Sources for MappedImages {
         self.folders.as_ref()?.list(folder)
     }
 
-    fn fetch_parent_folder(
-        &self,
-        spec: &LaunchSpec,
-        archive: &mut std::fs::File,
-    ) -> Result<(), Failure> {
-        Ok(self.sent_folders()?.fetch_parent(spec, archive)?)
+    fn fetch_parent_folder(&self, spec: &LaunchSpec, to: &std::path::Path) -> Result<(), Failure> {
+        Ok(self.sent_folders()?.fetch_parent(spec, to)?)
     }
 }
 
@@ -259,7 +255,12 @@ impl MappedImages {
             .resolve(image, &wishes)
             .map_err(|error| ImageError::permanent(error.describe(origin)))?;
         let mut warning = resolved.warning;
-        let mut selected = self.containers.select_source(request, warning.is_some())?;
+        let is_plain_system = wishes.environment.is_none()
+            && matches!(resolved.target, Target::Host { .. })
+            && self.map.has_only_builtin_rule(image);
+        let replaces_image = warning.is_some() || is_plain_system;
+        let mut selected =
+            self.containers.select_source(request, warning.is_some(), replaces_image)?;
 
         let lacks_libraries = selected == RunFrom::Environment
             && wishes.environment.is_none()
@@ -273,19 +274,21 @@ impl MappedImages {
         }
 
         if selected != RunFrom::Environment {
-            let is_mapped = warning.is_none();
+            let unreachable = "its registry cannot be reached from this node";
             let text = match self.containers.fetch(request, selected == RunFrom::Image, progress) {
                 Ok(Some(found)) => return Ok(found),
-                Ok(None) => "its registry cannot be reached from this node".to_owned(),
+                Ok(None) if replaces_image => {
+                    return Err(containers::unavailable(request, unreachable));
+                }
+                Ok(None) => unreachable.to_owned(),
                 // The mapped environment may work even though a script seems to be missing.
-                Err(error) if is_mapped && request.has_command && request.has_script => {
+                Err(error) if !replaces_image && request.has_command && request.has_script => {
                     error.reason
                 }
                 Err(error) if lacks_libraries => error.reason,
                 Err(error) => return Err(error),
             };
-            let fallback = "the environment that stands for the image is used".to_owned();
-            warning = Some(format!("{text}; {}", warning.unwrap_or(fallback)));
+            warning = Some(format!("{text}; the environment that stands for the image is used"));
         }
 
         if lacks_libraries {

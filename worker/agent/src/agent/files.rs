@@ -1,7 +1,5 @@
 //! Answers the coordinator's calls for the files of a job.
 
-mod archive;
-
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,6 +8,7 @@ use std::sync::Arc;
 
 use muster_files::{StoppedRun, WorkingFolder, var_tmp_folder};
 use muster_folders::outputs::{self, RunFiles, Workspace};
+use muster_folders::tree;
 use muster_folders::tree::chunks::{CHUNK_BYTES, ChunkWriter};
 use muster_model::observation::OtherRuns;
 use muster_model::{Namespace, Timestamp};
@@ -26,7 +25,7 @@ use crate::runtime::{LogError, LogQuery, Runtime};
 const TMP_PATH: &str = "/tmp";
 const VAR_TMP_PATH: &str = "/var/tmp";
 
-/// Answers a question about the outputs of a job, or sends files as a tar archive.
+/// Answers a question about the outputs of a job.
 pub(super) async fn send(
     call: wire::FilesCall,
     runtime: Arc<dyn Runtime>,
@@ -47,14 +46,15 @@ fn answer(
     steps: &StepFolders,
     mut writer: ChunkWriter<Output>,
 ) -> io::Result<()> {
+    // An older coordinator asks for an archive in this way.
+    let question =
+        call.outputs.take().ok_or_else(|| io::Error::other(tree::Error::OtherVersion))?;
+    let operation = question.operation();
     if let Some(claim) = call.claim {
-        return runtime.answer_for_claim(claim, call.outputs.unwrap_or_default(), &mut writer);
+        return runtime.answer_for_claim(claim, question, &mut writer);
     }
     let wanted = call.files.take().unwrap_or_default();
-    let mut path = match &call.outputs {
-        Some(question) => question.path.as_deref().map(|path| OsStr::from_bytes(path).into()),
-        None => Some(PathBuf::from(&wanted.path)),
-    };
+    let mut path = question.path.as_deref().map(|path| PathBuf::from(OsStr::from_bytes(path)));
     let query = logs::query(call.job_uid.clone(), &call.replica, call.generation);
 
     // A node that was away stops its replicas when it returns, and only then keeps their files.
@@ -70,7 +70,13 @@ fn answer(
     let is_workspace = other.is_none();
     let folder = match other {
         Some(folder) => folder,
-        None => working_folder(&call, &wanted, &query, path.is_some(), runtime)?,
+        None => {
+            if operation == Operation::ReadAll {
+                // A coordinator that asks all nodes takes the first that does not fail.
+                runtime.logs(&query).map_err(io::Error::other)?;
+            }
+            working_folder(&call, &wanted, &query, path.is_some(), runtime)?
+        }
     };
 
     let mut workspace = Workspace { folder: folder.path.clone(), copy: None, tmp: None };
@@ -82,11 +88,8 @@ fn answer(
     }
 
     let mut files = RunFiles::default();
-    if let Some(question) = &call.outputs
-        && is_workspace
-        && let Some(run) = stopped_run(&call, &wanted, &query, &folder)
-    {
-        match (question.operation(), &path) {
+    if is_workspace && let Some(run) = stopped_run(&call, &wanted, &query, &folder) {
+        match (operation, &path) {
             (Operation::Written, _) => {
                 serde_json::to_writer(&mut writer, &runtime.outputs_of_run(&run)?)?;
                 return io::Write::flush(&mut writer);
@@ -98,18 +101,14 @@ fn answer(
         }
     }
 
-    muster_privileges::access_files(folder.rights.as_ref(), || match call.outputs {
+    muster_privileges::access_files(folder.rights.as_ref(), || {
         // Only the coordinator may ask for this, after it has checked that the job has ended.
-        Some(question) if is_workspace && question.operation() == Operation::Remove => {
-            workspace.remove(&path.unwrap_or_default())?;
-            io::Write::flush(&mut writer)
+        if is_workspace && operation == Operation::Remove {
+            return workspace.remove(&path.unwrap_or_default());
         }
-        Some(question) => {
-            let path = path.map(|path| path.into_os_string().into_encoded_bytes());
-            let question = wire::OutputsQuestion { path, ..question };
-            outputs::answer_for_run(&workspace, question, files, &mut writer)
-        }
-        None => archive::write(&workspace, &path.unwrap_or_default(), &wanted, &mut writer),
+        let path = path.map(|path| path.into_os_string().into_encoded_bytes());
+        let question = wire::OutputsQuestion { path, ..question };
+        outputs::answer_for_run(&workspace, question, files, &mut writer)
     })?
 }
 
@@ -162,12 +161,7 @@ fn working_folder(
     has_path: bool,
     runtime: &dyn Runtime,
 ) -> io::Result<WorkingFolder> {
-    if call.outputs.is_none() {
-        // A coordinator that asks all nodes for a replica takes the first that does not fail.
-        runtime.logs(query).map_err(io::Error::other)?;
-    }
-
-    let is_optional = call.outputs.is_some() && (call.is_private || !has_path);
+    let is_optional = call.is_private || !has_path;
     let nowhere = WorkingFolder { path: "/dev/null".into(), sent: None, rights: None };
     match runtime.working_folder(query, Path::new(&wanted.directory)) {
         // The job has not got its copy here, and a folder of that path would be somebody else's.

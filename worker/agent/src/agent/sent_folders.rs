@@ -2,14 +2,16 @@
 //! then the members, and then the other agents of the gang. Also fetches the folders that trials
 //! start from.
 
-use std::fs::File;
-use std::io::{self, Seek as _, Write as _};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use muster_blobs::{Digest, Peer, Source};
+use futures_util::TryStreamExt as _;
+use muster_blobs::{BlobChunk, Digest, Peer, Source};
+use muster_disk::Durability;
+use muster_folders::tree::{self, Overlap, Staging};
 use muster_folders::{Arrivals, CacheLock, FetchError, FolderSource, List, Store, fetch};
 use muster_model::LaunchSpec;
 use muster_proto::v1 as wire;
@@ -43,7 +45,9 @@ pub(super) enum Error {
     #[error("{}", explain(.0))]
     Parent(#[from] Status),
     #[error(transparent)]
-    Archive(#[from] io::Error),
+    Tree(#[from] tree::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
 impl Error {
@@ -134,15 +138,15 @@ impl SentFolders {
         Ok((store, folder, lease))
     }
 
-    /// Writes a tar archive of the trial folder that a replica starts from. Blocks.
+    /// Copies the trial folder that a replica starts from to the empty directory `to`. Blocks.
     #[expect(
         clippy::disallowed_methods,
         reason = "a pause between retries, on a thread that may block"
     )]
-    pub(super) fn fetch_parent(&self, spec: &LaunchSpec, archive: &mut File) -> Result<(), Error> {
+    pub(super) fn fetch_parent(&self, spec: &LaunchSpec, to: &Path) -> Result<(), Error> {
         let mut deadline = None;
         loop {
-            match muster_service::block_on(self.download_parent(spec, archive))? {
+            match muster_service::block_on(self.download_parent(spec, to))? {
                 Err(error @ Error::Parent(_)) if !error.is_permanent() => {
                     let now = Instant::now();
                     if now >= *deadline.get_or_insert(now + PARENT_TIMEOUT) {
@@ -155,19 +159,19 @@ impl SentFolders {
         }
     }
 
-    async fn download_parent(&self, spec: &LaunchSpec, archive: &mut File) -> Result<(), Error> {
-        archive.set_len(0)?;
-        archive.rewind()?;
+    async fn download_parent(&self, spec: &LaunchSpec, to: &Path) -> Result<(), Error> {
         let child = wire::ExecSource {
             job_uid: spec.job_uid.to_string(),
             rank: spec.id.rank.0,
             attempt: spec.fence.attempt.0,
             generation: spec.fence.generation.0,
         };
-        let mut pieces = self.link.client().get_parent_folder(child).await?.into_inner();
-        while let Some(piece) = pieces.message().await? {
-            archive.write_all(&piece.data)?;
-        }
+        let pieces = self.link.client().get_parent_folder(child).await?.into_inner();
+        let chunks = pieces.map_ok(|piece| BlobChunk { data: piece.data, ..BlobChunk::default() });
+        match Staging::new(to, Overlap::Last)?.receive(Box::pin(chunks)).await {
+            Err(tree::Error::Transfer(status)) => return Err(status.into()),
+            received => received?.commit(Durability::Buffered)?,
+        };
         Ok(())
     }
 

@@ -67,7 +67,7 @@ impl CopyError {
             Self::Transfer { source: tree::Error::Transfer(status), .. } => {
                 status.code() != Code::FailedPrecondition
             }
-            Self::Transfer { source, .. } => !matches!(source, tree::Error::Io { .. }),
+            Self::Transfer { source, .. } => !matches!(source, tree::Error::Io(_)),
             Self::NoSource | Self::NotServed(_) | Self::Io(_) => false,
         }
     }

@@ -1,5 +1,6 @@
 //! The directories of this node that other agents can fetch, and fetching theirs.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,12 +16,15 @@ use super::data::{DataTree, NodeData};
 use super::step_folders::StepFolders;
 use crate::runtime::Runtime;
 
-/// Names a directory in a request.
+/// Names a directory in a request. The names of the variants change with the encoding of trees, so
+/// that agents of other versions refuse each other.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum TreeName {
     /// The node's copy of the folder of a pipeline step, or else the original.
+    #[serde(rename = "StepTree")]
     Step { namespace: String, path: String },
     /// A claim, a home, or the folder or the logs of a job.
+    #[serde(rename = "DataTree")]
     Data(DataTree),
 }
 
@@ -32,24 +36,22 @@ pub(super) async fn fetch_tree(
     target: &Path,
     durability: Durability,
 ) -> Result<Summary, tree::Error> {
-    let internal = |error: &dyn std::error::Error| Status::internal(error.to_string());
     // Any job of a namespace can move another user's directory into the folder of a step.
     let overlap = match name {
         TreeName::Step { .. } => Overlap::Strictest,
         TreeName::Data(_) => Overlap::Last,
     };
-    let name = serde_json::to_string(name).map_err(|error| internal(&error))?;
+    let name = serde_json::to_string(name).map_err(io::Error::from)?;
     let selection = Selection::Name(name);
     let request = BlobRequest { collection: Collection::Tree, selection, offset: 0 };
 
     let target = target.to_owned();
-    let staging = spawn_blocking(move || Staging::new(&target)).await;
-    let mut staging = staging.map_err(|error| internal(&error))??.with_overlap(overlap);
+    let mut staging = spawn_blocking(move || Staging::new(&target, overlap)).await??;
     for source in sources {
         let response = tokio::time::timeout(tree::STALL_TIMEOUT, source.get(request.clone())).await;
         staging = staging.receive(response.or(Err(tree::Error::Stalled))??).await?;
     }
-    spawn_blocking(move || staging.commit(durability)).await.map_err(|error| internal(&error))?
+    spawn_blocking(move || staging.commit(durability)).await?
 }
 
 /// This node's directories as a source for other agents.
@@ -76,7 +78,7 @@ impl Source for TreeSource {
             return Err(Status::invalid_argument("request a whole tree, by name"));
         };
         let name: TreeName = serde_json::from_str(&name)
-            .map_err(|_| Status::invalid_argument("this version does not know that tree"))?;
+            .map_err(|_| Status::invalid_argument(tree::Error::OtherVersion.to_string()))?;
 
         let source = self.clone();
         Ok(tree::send(move |sender| match name {

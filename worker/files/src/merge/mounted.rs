@@ -132,7 +132,7 @@ pub(super) async fn download(
             progress(format!("{} of {}", human_size(*done), human_size(needed)));
         }
     });
-    let download = Download { to, rivals: Rivals::Skip, earlier: None, on_bytes };
+    let download = Download { to, rivals: Rivals::Skip, on_bytes };
     let downloaded = download.run(listing).await?;
     if !downloaded.gaps.is_empty() {
         return Err(outputs::Error::Incomplete(downloaded.gaps).into());

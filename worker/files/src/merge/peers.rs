@@ -14,7 +14,7 @@ use muster_blobs::{BlobChunk, BlobRequest, Chunks, Collection, Selection, Source
 use muster_disk::Durability;
 use muster_folders::outputs::{DIGEST_TIMEOUT, SEARCH_TIMEOUT};
 use muster_folders::tree::chunks::CHUNK_BYTES;
-use muster_folders::tree::{self, Staging};
+use muster_folders::tree::{self, Overlap, Staging};
 use muster_model::{Fence, MergePeer, Uid};
 use muster_outputs::versions::Versions;
 use muster_service::Backoff;
@@ -58,7 +58,9 @@ pub(super) enum Question {
     EarlierFiles(Fence),
     /// The SHA-256 of each file.
     Digests(Vec<OsString>),
-    /// A tree with the files, which are named by their positions.
+    /// A tree with the files, which are named by their positions. Its name changes with the
+    /// encoding of trees, so that agents of other versions refuse each other.
+    #[serde(rename = "Tree")]
     Files(Vec<OsString>),
     /// The files in these checkpoints of the module, or `None` if the node has no copy.
     Checkpoints(Vec<String>),
@@ -80,7 +82,7 @@ pub(crate) struct CopySource(pub(crate) Arc<Shared>);
 impl Source for CopySource {
     async fn get(&self, request: BlobRequest) -> Result<Chunks, Status> {
         let Some(Request { job, name, claim, question }) = parse(&request.selection) else {
-            return Err(Status::invalid_argument("this version does not know that request"));
+            return Err(Status::invalid_argument(tree::Error::OtherVersion.to_string()));
         };
         let refusal = |error: io::Error| Status::failed_precondition(error.to_string());
         let question = match question {
@@ -237,7 +239,7 @@ impl RemoteCopy {
 
     /// Fetches files into the new directory `target`, where they are named by their positions.
     pub(super) async fn fetch(&self, paths: Vec<OsString>, target: PathBuf) -> Result<(), Error> {
-        let staging = spawn_blocking(move || Staging::new(&target)).await;
+        let staging = spawn_blocking(move || Staging::new(&target, Overlap::Last)).await;
         let staging = staging.map_err(io::Error::from)?.map_err(|error| self.failure(error))?;
 
         let chunks = self.get(Question::Files(paths), tree::STALL_TIMEOUT).await;

@@ -1,9 +1,8 @@
 //! A copy that arrives from a client or another node.
 
 use std::fs;
-use std::path::Path;
 
-use muster_folders::sets::{Access, Index, Receiver};
+use muster_folders::sets::{Index, Receiver};
 
 use super::{Error, INDEX_FILE, SIZES_FILE, Sizes, Slot};
 use crate::store::{CacheLock, FILES_DIR, Staging, age};
@@ -61,7 +60,7 @@ impl Reservation {
         muster_disk::create_private_dir(&partial)?;
         fs::write(partial.join(INDEX_FILE), index.encoded())?;
         let files = partial.join(FILES_DIR);
-        let mut receiver = Receiver::new(index.clone(), files, Path::new(""), Access::ReadOnly)?;
+        let mut receiver = Receiver::new(index.clone(), files)?;
 
         let mut donors = slot.all.slots(Some(&slot.id))?;
         donors.sort_by_cached_key(|donor| age(&donor.entry().join(INDEX_FILE)));

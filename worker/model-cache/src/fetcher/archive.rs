@@ -1,10 +1,11 @@
-//! Unpacks zip and tar archives.
+//! Unpacks zip and tar archives, and the trees of other nodes.
 
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, Read};
+use std::io::{BufRead, BufReader, Read};
 use std::path::{Component, Path, PathBuf};
 
 use flate2::bufread::MultiGzDecoder;
+use muster_folders::tree::{self, Kind};
 use tar::EntryType;
 
 use super::folder::Folder;
@@ -88,7 +89,7 @@ impl<R: Read> Read for Rationed<'_, R> {
 }
 
 /// Unpacks at most `limit` bytes. Links to files of the archive become hard links.
-pub(super) fn unpack_tar(stream: impl Read, folder: &Folder, limit: u64) -> Result<(), Error> {
+fn unpack_tar(stream: impl Read, folder: &Folder, limit: u64) -> Result<(), Error> {
     let remaining = std::cell::Cell::new(MAX_HEADER_BYTES);
     let mut archive = tar::Archive::new(Rationed { inner: stream, remaining: &remaining });
     let mut total = 0_u64;
@@ -115,17 +116,35 @@ pub(super) fn unpack_tar(stream: impl Read, folder: &Folder, limit: u64) -> Resu
             EntryType::Link | EntryType::Symlink => {
                 let base = if kind == EntryType::Symlink { name.parent() } else { None };
                 let target = entry.link_name()?.unwrap_or_default();
-                let target = normalize(&base.unwrap_or(Path::new("")).join(target));
-                let target = target.ok_or_else(|| Error::Escapes(name.clone()))?;
-                links.push((folder.path(&target)?, folder.add(&name)?, name));
+                links.push((base.unwrap_or(Path::new("")).join(target), name));
             }
             EntryType::XGlobalHeader => {}
             _ => return Err(Error::SpecialFile(name)),
         }
     }
+    link_files(links, folder)
+}
 
-    for (target, link, name) in links {
-        fs::hard_link(target, link).map_err(|_| Error::SpecialFile(name))?;
+/// Unpacks a tree. Links to its files become hard links.
+pub(super) fn unpack_tree(input: &mut dyn BufRead, folder: &Folder) -> Result<(), Error> {
+    let mut links = Vec::new();
+    tree::read(input, |tree::Entry { path, kind, .. }, content| {
+        match kind {
+            Kind::Directory => fs::create_dir_all(folder.add(path)?)?,
+            Kind::File { .. } => folder.copy(path, content).map(drop)?,
+            Kind::Link(target) => links.push((path.with_file_name(target), path.clone())),
+        }
+        Ok::<(), Error>(())
+    })?;
+    link_files(links, folder)
+}
+
+/// Creates hard links, given the path of each target and the name of its link.
+fn link_files(links: Vec<(PathBuf, PathBuf)>, folder: &Folder) -> Result<(), Error> {
+    for (target, name) in links {
+        let target = normalize(&target).ok_or_else(|| Error::Escapes(name.clone()))?;
+        let linked = fs::hard_link(folder.path(&target)?, folder.add(&name)?);
+        linked.map_err(|_| Error::SpecialFile(name))?;
     }
     Ok(())
 }

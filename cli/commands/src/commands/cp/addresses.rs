@@ -4,22 +4,19 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use muster_client::api;
-use muster_folders::outputs::StagingDirectory;
 use muster_kinds::models::Catalog;
 use muster_model::{
     Address, ErrorCode, ReplicaPath, StorageUri, StorageUriError, has_scheme, without_query,
 };
 
 use super::progress::Counter;
-use super::{Copied, Location, archives, is_kind};
+use super::{Copied, Location, is_kind, trees};
 use crate::args::Global;
 use crate::cluster::objects::optional;
 use crate::commands::data;
 use crate::commands::model::show::find;
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::jobs::outputs::data_of;
 use crate::output::Spinner;
 use crate::target::get_request;
 
@@ -151,40 +148,25 @@ impl Stored<'_> {
 
     pub(super) async fn download(&self, global: &Global, to: &Path) -> Result<Copied, Failure> {
         if let StorageUri::Data { name, version, path } = self.uri {
-            let (files, bytes) = data::download(global, name, version, path, to).await?;
-            return Ok(Copied { files: files as usize, bytes });
+            return Ok(data::download(global, name, version, path, to).await?.into());
+        }
+        if !self.uri.is_remote() {
+            return Ok(trees::stage_address(global, self.text.to_owned(), to)
+                .await?
+                .merge()?
+                .into());
         }
 
-        let staging = StagingDirectory::new(to)?;
+        let staging = Counter::default().staging(to)?;
         let message = format!("copying to {}", to.display());
-        let copied = if self.uri.is_remote() {
-            Spinner::show_during(&message, self.read_from_server(staging.path())).await?
-        } else {
-            let counter = Counter::default();
-            let reading = self.read_from_cluster(global, staging.path(), &counter);
-            counter.show_during(&message, reading).await?
-        };
-        staging.commit(to)?;
+        let copied = Spinner::show_during(&message, self.read_from_server(&staging.top())).await?;
+        staging.merge()?;
         Ok(copied)
     }
 
-    async fn read_from_cluster(
-        &self,
-        global: &Global,
-        staging: &Path,
-        counter: &Counter,
-    ) -> Result<Copied, Failure> {
-        let address = self.text.to_owned();
-        let request = api::ReadAddressRequest { namespace: global.namespace.clone(), address };
-        let pieces = connect(global)?.read_address(request).await?;
-
-        let pieces = data_of(pieces, |piece| piece.data.into());
-        Ok(archives::unpack_pieces(pieces, staging, counter).await??)
-    }
-
     /// Uses the credentials in the variables of this shell.
-    async fn read_from_server(&self, staging: &Path) -> Result<Copied, Failure> {
-        let folder = staging.join("folder");
+    async fn read_from_server(&self, top: &Path) -> Result<Copied, Failure> {
+        let folder = top.with_extension("new");
         fs::create_dir(&folder)?;
         let mut variables = std::collections::BTreeMap::new();
         for (name, value) in std::env::vars_os() {
@@ -201,10 +183,7 @@ impl Stored<'_> {
         count(&folder, &mut copied)?;
         // An address that names one file is copied as that file.
         let file = folder.join(Path::new(self.path()).file_name().unwrap_or_default());
-        if copied.files == 1 && file.is_file() {
-            fs::rename(file, staging.join("file"))?;
-            fs::remove_dir_all(folder)?;
-        }
+        fs::rename(if copied.files == 1 && file.is_file() { file } else { folder }, top)?;
         Ok(copied)
     }
 }

@@ -1,21 +1,17 @@
 //! Copies the recorded code of a run.
 
+use std::fs;
 use std::path::{Component, Path, PathBuf};
-use std::{fs, io};
 
 use muster_client::{Client, api};
-use muster_folders::outputs::StagingDirectory;
 use muster_folders::{EntryKind, List, may_be_redacted};
 use muster_model::run_record::RunRecord;
 use muster_model::{ErrorCode, RunNumber};
 use muster_runs::CODE_SCHEME;
 
-use super::progress::Counter;
-use super::{Copied, archives};
+use super::{Copied, trees};
 use crate::args::Global;
-use crate::connect::connect;
 use crate::exit::Failure;
-use crate::jobs::outputs::data_of;
 use crate::json::decode;
 use crate::output::print_message;
 
@@ -46,28 +42,8 @@ pub(super) async fn download(
     path: &str,
     to: &Path,
 ) -> Result<Copied, Failure> {
-    let (staging, copied) = download_to_staging(global, run, path, to).await?;
-    staging.commit(to)?;
-    Ok(copied)
-}
-
-async fn download_to_staging(
-    global: &Global,
-    run: &str,
-    path: &str,
-    to: &Path,
-) -> Result<(StagingDirectory, Copied), Failure> {
     let address = format!("{CODE_SCHEME}{run}/{path}");
-    let request = api::ReadAddressRequest { namespace: global.namespace.clone(), address };
-    let pieces = data_of(connect(global)?.read_address(request).await?, |piece| piece.data.into());
-
-    let staging = StagingDirectory::new(to)?;
-    let counter = Counter::default();
-    let unpacking = async {
-        Ok::<_, Failure>(archives::unpack_pieces(pieces, staging.path(), &counter).await??)
-    };
-    let copied = counter.show_during(&format!("copying to {}", to.display()), unpacking).await?;
-    Ok((staging, copied))
+    Ok(trees::stage_address(global, address, to).await?.merge()?.into())
 }
 
 /// Copies a file of a run's directory from its record, which has it as the run found it. Unless
@@ -99,22 +75,13 @@ pub(super) async fn download_input_or(
             && seen.outputs.is_some_and(|outputs| outputs.iter().all(|it| !it.overlaps(&path)))
     });
     if is_input {
-        let (staging, copied) = download_to_staging(global, &name, &in_code, to).await?;
-        if !has_redacted_file(staging.path())? {
-            staging.commit(to)?;
+        let staging = trees::stage_address(global, address.clone(), to).await?;
+        if !may_be_redacted(&fs::read(staging.top())?) {
+            let copied = staging.merge()?.into();
             print_message(format!("copied the recorded file, {address}"));
             return Ok(copied);
         }
     }
     let add_address = |text| format!("{text}; {address} is the file in its record");
     from_node.await.map_err(|failure| failure.map(add_address))
-}
-
-fn has_redacted_file(folder: &Path) -> io::Result<bool> {
-    for entry in fs::read_dir(folder)? {
-        if may_be_redacted(&fs::read(entry?.path())?) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

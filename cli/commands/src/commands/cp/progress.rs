@@ -1,11 +1,13 @@
 //! Shows how much of a copy has been transferred.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use indicatif::DecimalBytes;
+use muster_folders::tree::{OnBytes, Staging};
 
 use crate::output::{SPINNER_DELAY, Spinner, stderr_is_terminal};
 
@@ -17,7 +19,7 @@ const PLAIN_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Default)]
 pub(crate) struct Counter(Arc<AtomicU64>);
 
-/// A reader or writer that adds its bytes to a [`Counter`].
+/// A writer that adds its bytes to a [`Counter`].
 pub(crate) struct Counted<T> {
     inner: T,
     counter: Counter,
@@ -31,6 +33,23 @@ impl Counter {
     pub(crate) fn add(&self, bytes: usize) -> usize {
         self.0.fetch_add(bytes as u64, Ordering::Relaxed);
         bytes
+    }
+
+    pub(crate) fn on_bytes(&self) -> OnBytes {
+        let counter = self.clone();
+        Arc::new(move |bytes| {
+            counter.add(bytes);
+        })
+    }
+
+    /// Prepares a download whose bytes are counted.
+    pub(crate) fn staging(&self, to: &Path) -> io::Result<Staging> {
+        Staging::for_download(to, self.on_bytes())
+    }
+
+    /// Like [`Self::show_during`], for a download to `to`.
+    pub(crate) async fn show_copy<T>(&self, to: &Path, copy: impl Future<Output = T>) -> T {
+        self.show_during(&format!("copying to {}", to.display()), Box::pin(copy)).await
     }
 
     /// Waits for a copy, and shows the count if that takes long.
@@ -49,12 +68,6 @@ impl Counter {
             let bytes = DecimalBytes(self.0.load(Ordering::Relaxed));
             spinner.set_message(&format!("{message}: {bytes}"));
         }
-    }
-}
-
-impl<T: Read> Read for Counted<T> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        Ok(self.counter.add(self.inner.read(buffer)?))
     }
 }
 

@@ -4,17 +4,19 @@ pub(super) mod present;
 
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_client::api::exec_end::How;
 use muster_client::{Client, api};
+use muster_folders::tree::Receiver;
 use muster_folders::tree::chunks::ChunkWriter;
 use muster_model::ErrorCode;
 use tokio::sync::mpsc;
 
 use self::present::Present;
 use super::progress::Counter;
-use super::{Copied, pack, staging};
+use super::{Copied, pack};
 use crate::exit::{EXIT_INTERRUPTED, EXIT_REFUSED, Failure};
 use crate::program::{self, Input, Signals, Transport};
 
@@ -77,12 +79,10 @@ impl Remote<'_> {
         Ok(Present::parse(&answer, source.is_dir()))
     }
 
-    /// Unpacks the path into an empty directory.
-    pub(super) async fn download(&self, to: &Path, counter: &Counter) -> Result<Copied, Failure> {
+    /// Passes the path to a receiver.
+    pub(super) async fn download(&self, receiver: Arc<Receiver>) -> Result<(), Failure> {
         let (reader, mut writer) = io::pipe()?;
-        let reader = io::BufReader::new(counter.wrap(reader));
-        let to = to.to_owned();
-        let unpacking = tokio::task::spawn_blocking(move || staging::unpack(reader, &to));
+        let unpacking = tokio::task::spawn_blocking(move || receiver.read_archive(reader));
 
         let ran = self.run(SEND_SCRIPT, "", mpsc::channel(1).1, &mut writer).await;
         // A reader that has closed the pipe has failed by itself, for example on a full disk.

@@ -51,9 +51,9 @@ fn packed(source: &Path) -> Vec<u8> {
 }
 
 fn receive(archive: &[u8], to: &Path) -> io::Result<()> {
-    let staging = StagingDirectory::new(to)?;
-    staging::unpack(archive, staging.path())?;
-    staging.commit(to)
+    let staging = Counter::default().staging(to)?;
+    staging.receiver().read_archive(archive)?;
+    staging.merge().map(drop)
 }
 
 fn folder(files: &[(&str, &str)]) -> TempDir {
@@ -94,6 +94,16 @@ fn a_tree_arrives_unchanged_after_a_copy_in_and_out() {
     }
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
     assert_eq!(fs::read_dir(back.path()).unwrap().count(), 1);
+}
+
+#[test]
+fn a_file_with_two_names_arrives_under_both() {
+    let home = folder(&[("out/best", "weights")]);
+    fs::hard_link(home.path().join("out/best"), home.path().join("out/last")).unwrap();
+    let back = folder(&[]);
+
+    receive(&run_script(SEND_SCRIPT, home.path(), &["out"], b"").unwrap(), back.path()).unwrap();
+    assert_eq!(describe(back.path()), describe(&home.path().join("out")));
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use muster_client::{Client, api};
 use muster_folders::outputs::{
@@ -12,9 +11,8 @@ use muster_folders::outputs::{
 use muster_model::SourceKind;
 use tempfile::TempDir;
 
-use super::Copied;
-use super::archives;
 use super::progress::Counter;
+use super::{Copied, trees};
 use crate::exit::Failure;
 use crate::jobs::outputs::{Outputs, failure};
 use crate::output::{counted, print_message};
@@ -63,6 +61,13 @@ pub(super) enum FilesInPlace {
     Skipped,
 }
 
+/// Whether a copy of all outputs has the versions that were saved before restarts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SavedVersions {
+    Copied,
+    Skipped,
+}
+
 /// `muster run --fetch`: copies all outputs of a job into a directory, and says so.
 pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<Coverage, Failure> {
     let name = &job.name;
@@ -73,7 +78,8 @@ pub(crate) async fn fetch(client: &Client, job: &api::Ref, to: &Path) -> Result<
         (FilesInPlace::Copied, "has no known outputs")
     };
     let (copied, coverage) =
-        download_outputs(client, job, to, TmpOfShared::Optional, in_place).await?;
+        download_outputs(client, job, to, TmpOfShared::Optional, in_place, SavedVersions::Copied)
+            .await?;
     let Some(Copied { files, .. }) = copied else {
         print_message(format!("nothing to fetch: {name} {reason}"));
         return Ok(coverage);
@@ -92,6 +98,7 @@ pub(super) async fn download_outputs(
     to: &Path,
     tmp: TmpOfShared,
     files_in_place: FilesInPlace,
+    saved: SavedVersions,
 ) -> Result<(Option<Copied>, Coverage), Failure> {
     let in_place = (None, Coverage::Complete);
     let mut outputs = Outputs::find(client, job, "").await?;
@@ -114,9 +121,12 @@ pub(super) async fn download_outputs(
         }
     }
 
+    if saved == SavedVersions::Skipped {
+        listing.outputs.retain(|output| !output.location.path.starts_with(RESTART_COPIES));
+    }
     let copies = listing.files().filter(|it| it.location.path.starts_with(RESTART_COPIES)).count();
     let has_tmp = listing.files().any(|output| output.location.area == Area::Tmp);
-    let downloaded = download_listing(job, listing, &directory(to)?, Rivals::Keep, None).await?;
+    let downloaded = download_listing(job, listing, &directory(to)?, Rivals::Keep).await?;
     if let Some(first) = downloaded.contested.first() {
         print_message(format!(
             "several nodes have written different versions of {}; files with the same name are in \
@@ -156,10 +166,7 @@ pub(super) async fn download_path(
 ) -> Result<Copied, Failure> {
     let outputs = Outputs::find(client, job, replica).await?;
     if outputs.nodes.nodes.is_empty() {
-        let counter = Counter::default();
-        let path = super::as_text(path.as_os_str())?;
-        let copy = archives::download(client, job, replica, path, to, &counter);
-        return counter.show_during(&format!("copying to {}", to.display()), copy).await;
+        return trees::download(client, job, replica, path, to).await;
     }
 
     let mut listing = match outputs.nodes.list_path(path).await {
@@ -183,9 +190,9 @@ pub(super) async fn download_path(
         aside = Box::pin(versions_of_replica(job, &outputs, &mut listing)).await?;
     }
 
-    let mut downloaded = download_listing(job, listing, to, Rivals::Skip, None).await?;
+    let mut downloaded = download_listing(job, listing, to, Rivals::Skip).await?;
     if let Some(aside) = aside {
-        let own = download_listing(job, aside, to, Rivals::Skip, None).await?;
+        let own = download_listing(job, aside, to, Rivals::Skip).await?;
         downloaded.files += own.files;
         downloaded.bytes += own.bytes;
     }
@@ -277,7 +284,7 @@ pub(super) async fn download_claim(
         listing => listing.map_err(|error| failure(&claim, error))?,
     };
 
-    let downloaded = download_listing(&claim, listing, to, Rivals::Skip, None).await?;
+    let downloaded = download_listing(&claim, listing, to, Rivals::Skip).await?;
     if let Some(first) = downloaded.contested.first() {
         print_message(format!(
             "warning: the nodes of claim {name} have different versions of {}, and the copy has \
@@ -294,20 +301,14 @@ pub(crate) async fn download_listing(
     listing: Listing,
     to: &Path,
     rivals: Rivals,
-    earlier: Option<PathBuf>,
 ) -> Result<Downloaded, Failure> {
     for warning in listing.warnings() {
         print_message(format!("warning: {warning}"));
     }
 
     let counter = Counter::default();
-    let count = counter.clone();
-    let on_bytes = Arc::new(move |bytes| {
-        count.add(bytes);
-    });
-    let download = Download { to: to.to_owned(), rivals, earlier, on_bytes };
-    let message = format!("copying to {}", to.display());
-    let downloaded = counter.show_during(&message, download.run(listing)).await;
+    let download = Download { to: to.to_owned(), rivals, on_bytes: counter.on_bytes() };
+    let downloaded = counter.show_copy(to, download.run(listing)).await;
     let downloaded = downloaded.map_err(|error| failure(job, error))?;
     if downloaded.gaps.is_empty() {
         return Ok(downloaded);

@@ -45,6 +45,11 @@ struct Remaining {
 }
 
 pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failure> {
+    if args.data.move_data {
+        let listing = crate::cluster::data::list(client, &[], false).await?;
+        super::only_copies::require_same_release(listing, &args.names, args.data.to.as_ref())?;
+    }
+
     let mut cordoned = Vec::new();
     if let Some(missing) = cordon_all(client, &args.names, true, &mut cordoned).await? {
         return Err(missing);

@@ -129,6 +129,35 @@ impl OnlyCopies {
     }
 }
 
+/// Refuses to move the data of `nodes` if all possible targets run another release.
+pub(super) fn require_same_release(
+    listing: api::ListDataReply,
+    nodes: &[String],
+    target: Option<&String>,
+) -> Result<(), Failure> {
+    let (sources, mut targets): (Vec<_>, Vec<_>) =
+        listing.nodes.into_iter().partition(|node| nodes.contains(&node.name));
+    targets.retain(|node| target.is_none_or(|name| *name == node.name));
+    for api::NodeDisk { name, release, .. } in sources {
+        if let Some(other) = targets.first()
+            && targets.iter().all(|node| node.release != release)
+            && listing
+                .items
+                .iter()
+                .any(|it| it.node == name && it.is_only_copy && !data::is_log(it))
+        {
+            let message = format!(
+                "the data of node {name} cannot be moved, because it runs Muster {release} and \
+                 node {} runs {}; upgrade the older agent in place, which keeps its files and its \
+                 jobs",
+                other.name, other.release
+            );
+            return Err(Failure::refused(ErrorCode::DATA_REFUSED, message));
+        }
+    }
+    Ok(())
+}
+
 fn select(listing: api::ListDataReply, nodes: &[String]) -> Vec<api::DataItem> {
     let mut items = listing.items;
     items.retain(|item| item.is_only_copy && nodes.contains(&item.node));
@@ -189,4 +218,30 @@ pub(super) async fn remove(client: &Client, args: &Remove) -> Result<ExitCode, F
         Format::Table | Format::Wide => line(format!("node/{name} removed")),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drain_is_refused_only_if_its_data_has_no_target_of_the_same_release() {
+        let is_allowed = |releases: [&str; 3], target: Option<&str>, is_only_copy| {
+            let node = |(name, release): (&str, &str)| api::NodeDisk {
+                name: name.into(),
+                release: release.into(),
+                ..api::NodeDisk::default()
+            };
+            let listing = api::ListDataReply {
+                nodes: ["a", "b", "c"].into_iter().zip(releases).map(node).collect(),
+                items: vec![api::DataItem { node: "a".into(), is_only_copy, ..Default::default() }],
+                ..api::ListDataReply::default()
+            };
+            require_same_release(listing, &["a".into()], target.map(String::from).as_ref()).is_ok()
+        };
+        assert!(!is_allowed(["0.7", "0.8", "0.8"], None, true));
+        assert!(is_allowed(["0.7", "0.8", "0.8"], None, false));
+        assert!(is_allowed(["0.7", "0.8", "0.7"], None, true));
+        assert!(!is_allowed(["0.7", "0.8", "0.7"], Some("b"), true));
+    }
 }

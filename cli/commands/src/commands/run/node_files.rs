@@ -46,8 +46,7 @@ pub(super) async fn copy(client: &Client, global: &Global, job: &api::Ref) -> Re
     // Programs may write secrets.
     muster_disk::create_private_dir(&history.files_folder())?;
     let folder = cp::directory(&history.new_files_folder())?;
-    if let Err(failure) =
-        Box::pin(cp::download_listing(job, listing, &folder, Rivals::Keep, None)).await
+    if let Err(failure) = Box::pin(cp::download_listing(job, listing, &folder, Rivals::Keep)).await
     {
         let _ = fs::remove_dir_all(&folder);
         return Err(failure);

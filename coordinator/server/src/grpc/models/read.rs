@@ -1,7 +1,7 @@
 //! The `ReadAddress` call: streams the files of a version, a checkpoint or an artifact, or the
 //! code of a run.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use muster_apiserver::{
     Caller, audit, jobs_behind_name, require_own_account, status_of, with_code,
@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 
 use super::{ModelsApi, refused, source_status, version_status};
 use crate::grpc::apply::namespace;
+use crate::grpc::files::outdated_client;
 use crate::models::{ImportError, Imported, Importer};
 
 pub(super) type Pieces = ReceiverStream<Result<wire::AddressPiece, Status>>;
@@ -44,6 +45,9 @@ impl ModelsApi {
         let address = request.address;
         audit::object(MODELS, namespace.as_str(), muster_model::without_query(&address));
         caller.require(AccessRole::Editor, Some(&namespace), "read files of models and jobs")?;
+        if !request.reads_trees {
+            return Err(outdated_client());
+        }
 
         let state = self.context.driver.snapshot().await.map_err(|error| status_of(&error))?;
         if let Some(code) = address.strip_prefix(CODE_SCHEME) {
@@ -138,10 +142,10 @@ impl ModelsApi {
         }
 
         let store = self.store.clone();
-        let piece = |data| Ok(wire::AddressPiece { data });
+        let piece = |data: Vec<u8>| Ok(wire::AddressPiece { data: data.into() });
         Ok(write_stream(piece, move |output| {
             let _imported = imported;
-            let written = store.write_archive(&list, &path, Path::new("data"), output);
+            let written = store.write_tree(&list, &path, output);
             written.map_err(|error| Status::data_loss(error.to_string()))
         }))
     }
