@@ -36,6 +36,11 @@ const JOB_ANNOTATIONS: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
 ];
 
+/// An agent of 0.7 would let a repetition write everywhere. It expects an object in this annotation,
+/// and so refuses the job with this text. Later agents ignore it.
+const REFUSAL_BY_OLD_AGENTS: (&str, &str) =
+    ("runs.muster.dev/originals", r#""upgrade this node's agent to repeat a run""#);
+
 /// A job that repeats a run. It has neither a name nor its folder yet.
 #[derive(Debug)]
 pub struct Repetition {
@@ -330,6 +335,7 @@ impl Changes<'_> {
 
     fn protect_original(&self, template: &mut Value) {
         template.set_annotation(PROTECT_ORIGINAL, "true");
+        template.set_annotation(REFUSAL_BY_OLD_AGENTS.0, REFUSAL_BY_OLD_AGENTS.1);
         remove(template, "/metadata/annotations", &[SHARES, CONTINUED_SINCE]);
         if !self.shares.is_empty() {
             template.set_annotation(SHARES, self.shares.as_str());
