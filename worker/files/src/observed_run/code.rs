@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use muster_folders::outputs::status_time;
 use muster_folders::{SettingsFormat, SourcesAtStart, source_root};
-use muster_model::observation::{MAX_LISTED, RunReport, Writer};
+use muster_model::observation::{MAX_LISTED, RunReport, Writer, source_extensions};
 use muster_outputs::in_place::{FILE_CLOCK_LAG_NS, Journal, Role, Version};
 use muster_privileges::untrusted;
 use tracing::{debug, warn};
@@ -51,7 +51,11 @@ impl Sources {
 
     /// Whether the user may have edited this file, as opposed to a run writing it.
     pub(super) fn is_editable(&self, path: &Path) -> bool {
+        // The record also has the data that git tracks, such as a small model.
+        let is_data =
+            path.extension().is_some_and(|it| source_extensions().all(|known| it != known));
         path.strip_prefix(&self.root).is_ok_and(|inside| self.at_start.has(inside))
+            && !is_data
             && !self.earlier_outputs.contains_key(path)
     }
 
