@@ -187,7 +187,7 @@ pub(super) fn loaded_from(
     (inputs.len() < MAX_KNOWN_INPUTS).then(|| directories.collect())
 }
 
-/// Tells the observer of a later generation which weights of other runs it must not read.
+/// Tells the observer of a later generation or a continuation which weights of other runs it must not read.
 ///
 /// Those are the files that have replaced the run's own, and the checkpoints of other runs of the
 /// same program, unless its command names them or its first generation has read their directory.
@@ -198,7 +198,9 @@ pub(super) fn forbid(
     spec: &LaunchSpec,
     ledger: &Ledger,
 ) -> io::Result<()> {
-    let Some(record) = Record::read(&shared.data.logs_of(&run.job))? else { return Ok(()) };
+    let continued_since = spec.role.pod.options().continued_since();
+    let record = Record::read(&shared.data.logs_of(&run.job))?;
+    let Some(record) = record.or(continued_since.map(|_| Record::default())) else { return Ok(()) };
     let folder = &run.places.folder;
     let own = BTreeSet::from_iter(record.outputs.iter().map(|output| decode(&output.path)));
 
@@ -213,10 +215,15 @@ pub(super) fn forbid(
     for (name, entry) in ledger.files_of_others(&run.job).filter(|(name, _)| is_weights(name)) {
         let file = resolve(&folder.join(&name));
         let directory = encode(file.parent().unwrap_or(&file));
-        let is_checkpoint = entry.program.is_some()
-            && entry.program == run.program
-            && record.loaded_from.as_ref().is_some_and(|loaded| !loaded.contains(&directory))
-            && !named.contains(&file);
+        let is_unexpected = match continued_since {
+            // All parts of a continued run have its name.
+            Some(since) => {
+                entry.name != run.name && entry.modified_ns / 1_000_000 > since.0.cast_signed()
+            }
+            None => record.loaded_from.as_ref().is_some_and(|loaded| !loaded.contains(&directory)),
+        };
+        let is_same_program = entry.program.is_some() && entry.program == run.program;
+        let is_checkpoint = is_same_program && is_unexpected && !named.contains(&file);
         if (own.contains(&name) || is_checkpoint) && ledger.current_entry(folder, &name).is_some() {
             forbidden.push((name, entry));
         }

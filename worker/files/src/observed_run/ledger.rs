@@ -46,7 +46,7 @@ pub(super) struct Ledger {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) job: Uid,
-    name: String,
+    pub(super) name: String,
     /// Missing in old entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     number: Option<RunNumber>,

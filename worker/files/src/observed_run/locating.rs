@@ -25,7 +25,7 @@ use super::outputs::names_of;
 use super::own_files::OwnFiles;
 use super::places::resolve;
 use crate::StoppedRun;
-use crate::names::{decode, shown, some_names};
+use crate::names::{decode, some_names};
 use crate::saved::KEPT_DIR;
 
 /// What the list of a run's outputs says about a path that a replica mounts.
@@ -157,7 +157,7 @@ impl List<'_> {
         let doubtful = own.files.values().map(|it| &it.output).filter(|it| !it.writer.is_own());
         let warning = names_of(doubtful).map(|names| format!("{names} {}", Doubt::UnknownWriter));
         files.header.warning = warning.unwrap_or_default();
-        files.header.lost = own.lost.iter().map(|output| shown(&output.path)).collect();
+        files.header.lost = own.names_of_lost();
         let sources = own.files.into_iter();
         files.in_place = sources.map(|(name, it)| (Output::place_of(&name), it.source)).collect();
         Ok(files)
@@ -269,7 +269,7 @@ impl<'a> Request<'a> {
         let outputs = own.files.values().map(|file| &file.output);
         let largest = outputs.clone().max_by_key(|output| (output.size, output.modified_ns));
         files.header.written_ns = largest.map_or(0, |output| output.modified_ns);
-        files.header.lost = own.lost.iter().map(|output| shown(&output.path)).collect();
+        files.header.lost = own.names_of_lost();
 
         let mut doubts = Vec::new();
         if outputs.clone().any(|output| !output.writer.is_own()) {

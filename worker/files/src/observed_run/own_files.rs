@@ -8,12 +8,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_folders::outputs::{modification_time, status_time};
-use muster_model::observation::{Output, Writer};
+use muster_model::observation::{MAX_LISTED, Output, Writer};
 
 use super::list::List;
 use super::places::resolve;
 use super::searching::{MAX_SEARCHED, search};
-use crate::names::{decode, encode};
+use crate::names::{decode, encode, shown};
 
 #[derive(Default)]
 pub(super) struct OwnFiles {
@@ -31,6 +31,11 @@ pub(super) struct OwnFile {
 }
 
 impl OwnFiles {
+    /// Returns the names of the first lost outputs, for the header of an answer.
+    pub(super) fn names_of_lost(&self) -> Vec<String> {
+        self.lost.iter().take(MAX_LISTED).map(|output| shown(&output.path)).collect()
+    }
+
     /// Whether the present file of a name has replaced an output, or may have.
     pub(super) fn is_lost(&self, name: &Path) -> bool {
         let covers = |output: &Output| name.starts_with(decode(&output.path));
