@@ -10,7 +10,7 @@ sleep 100000 & wait"#;
 
 const FUNCTIONS: &str = r#"
 await() { for _ in $(seq 30); do eval "$1" && return; sleep 3; done; echo "never: $1"; false; }
-train="run -d --cpus 0.1 --image busybox""#;
+train="run -d --cpus 0.1 --no-install""#;
 
 #[track_caller]
 fn step(guest: &Guest, user: &str, script: &str) -> String {

@@ -145,3 +145,24 @@ fn what_a_registry_does_not_have_does_not_run_on_the_machine() {
     assert!(outcome.code != 0 && !outcome.stdout.contains("on the machine"), "{outcome:#?}");
     assert!(outcome.stderr.contains("has no image"), "{outcome:#?}");
 }
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_node_without_containers_refuses_a_plain_image_unless_the_job_asks_for_the_machine() {
+    let Some(mut instance) = crate::volumes::without_namespaces::up_without("mnt") else { return };
+    instance.kill(muster_tests::Role::Up);
+    instance.flags = ["--runtime", "auto", "--engine", "/none"].map(str::to_owned).into();
+    instance.start(muster_tests::Role::Up);
+    instance.wait_until_ready();
+    let run = |job: Job| instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]);
+
+    let job = Job::shell("plain", 0, "echo on the machine").image("ubuntu");
+    let refused = run(job.clone());
+    assert!(refused.code != 0 && !refused.stdout.contains("on the machine"), "{refused:#?}");
+    assert!(refused.stderr.contains("muster.dev/environment: host"), "{refused:#?}");
+
+    let asking = job.each_template(|template| {
+        template["metadata"]["annotations"] = json!({"muster.dev/environment": "host"});
+    });
+    assert!(run(asking).ok().stdout.contains("on the machine"));
+}

@@ -141,7 +141,8 @@ fn the_other_commands_of_a_script_have_a_coordinator() {
         "{restartPolicy: Never, containers: [{name: a, image: none, command: [echo, applied]}]}";
     let job = format!(
         "{{apiVersion: batch/v1, kind: Job, metadata: {{name: plain}}, \
-         spec: {{template: {{spec: {pod}}}}}}}"
+         spec: {{template: {{metadata: {{annotations: {{muster.dev/environment: host}}}}, \
+         spec: {pod}}}}}}}"
     );
     let script = format!(
         "set -e; muster run --name prep -- true

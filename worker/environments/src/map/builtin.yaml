@@ -394,7 +394,7 @@ rules:
     python: "3.12"
     packages: []
 
-  # --- Plain systems: what they offer, the machine offers too ------------------------------------------------
+  # --- Plain systems: containers, unless the agent or the job runs only processes ----------------------------
   - name: plain-system
     image:
       - "{busybox,alpine,ubuntu,debian,fedora,centos,rockylinux,almalinux,bash,hello-world}"

@@ -4,7 +4,7 @@
 //! copies it from there to the place where upstream's image writes it. Files that the node already
 //! has are copied from where they are.
 
-use muster_model::annotations::RuntimeChoice;
+use muster_model::annotations::{ENVIRONMENT, RuntimeChoice};
 use muster_model::{
     ContainerSpec, EnvSource, EnvVar, FieldPath, HUB_DATASET, HUB_WEIGHTS, MODEL_DIR, ModelSource,
     PodSpec, StorageUri, StorageUriError, Volume, VolumeMount, VolumeSource, without_query,
@@ -163,6 +163,10 @@ pub(super) fn replace_initializer(pod: &mut PodSpec, path: &FieldPath, findings:
         read_only: true,
         ..VolumeMount::default()
     });
+    // The copy needs only a shell, so it must not depend on a registry.
+    if pod.options().packages().is_none() {
+        pod.annotations.entry(ENVIRONMENT.to_owned()).or_insert_with(|| "host".to_owned());
+    }
     pod.volumes.push(Volume { name: volume, source: VolumeSource::Model(Box::new(source)) });
 }
 
