@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use muster_model::observation::{Observation, OtherRuns, Output, Writer};
+use muster_model::observation::{Observation, Output, Writer};
 use muster_model::run_record::LeftOut;
 use muster_model::{ExitStatus, JobId, JobKey, JobName, NodeId, Rank, ReplicaId, Uid};
-use muster_outputs::in_place::{Doubt, Finding, Journal, Rival, Role, Source, Version};
+use muster_outputs::in_place::{Journal, Rival, Role, Version};
 use muster_state::{Body, ObservedRun, Owned, RecordCode, Reported, Restore, State};
 
 use crate::world::{Shape, World, key};
@@ -33,12 +33,6 @@ enum Stage {
     HasRead,
     HasWritten,
     Ended,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Reader {
-    Copy,
-    Mount,
 }
 
 struct Run {
@@ -284,7 +278,7 @@ impl History {
     }
 
     /// Returns the run whose model a reader delivers without a doubt about its writer.
-    fn fetch(&self, run: &Run, name: &str, reader: Reader) -> Option<usize> {
+    fn fetch(&self, run: &Run, name: &str) -> Option<usize> {
         let state = &self.world.state;
         let job = state.job(run.job)?;
         if !state.list_decides(job, name, &run.model) {
@@ -293,29 +287,12 @@ impl History {
         let live = self.models.get(&run.model).copied();
         let Some(ended) = state.ended_run(run.job) else { return Some(live?.0) };
 
-        let mut output = run.output.clone();
-        if ended.has_unseen_rival
-            && let Some(output) = &mut output
-        {
-            output.writer = output.writer.max(Writer::Unknown);
+        let output = run.output.as_ref().filter(|it| it.writer.is_own())?;
+        if ended.has_unseen_rival {
+            return None;
         }
-        let is_replaced = |it: &&Output| Some(it.modified_ns) != live.map(|live| live.1);
-        let finding = Finding {
-            written: output.iter().collect(),
-            changed: output.iter().filter(is_replaced).collect(),
-            replaced: output.iter().filter(is_replaced).collect(),
-            has_later_files: live.map(|live| live.1) > run.ended,
-            ..Finding::default()
-        };
-        let decided = match reader {
-            Reader::Copy => finding.decide(),
-            Reader::Mount => finding.decide_for_mount(OtherRuns::for_name(name)),
-        };
-        match decided {
-            Ok((Source::Folder, None)) => Some(live?.0),
-            Ok((Source::Copies, None | Some(Doubt::Copied))) => run.copy,
-            _ => None,
-        }
+        let intact = live.filter(|(_, modified_ns)| *modified_ns == output.modified_ns);
+        if output.is_kept { run.copy } else { Some(intact?.0) }
     }
 
     fn check(&mut self) {
@@ -331,9 +308,7 @@ impl History {
 
             let plain = run.name.split('@').next().filter(|name| self.find(name) == Some(job));
             for name in plain.into_iter().chain([run.name.as_str()]) {
-                let fetched = self.fetch(run, name, Reader::Copy);
-                assert_eq!(fetched, self.fetch(run, name, Reader::Mount), "{name}");
-                match fetched {
+                match self.fetch(run, name) {
                     Some(writer) if writer != index => drop(faults.insert(Fault::OtherRunsModel)),
                     fetched => self.fetched += usize::from(fetched.is_some()),
                 }
