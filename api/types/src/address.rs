@@ -154,6 +154,20 @@ impl<'a> StorageUri<'a> {
         Self::of_scheme(scheme, rest)
     }
 
+    /// Parses `job://JOB/PATH` if the path leaves the job's working directory. A version of a model
+    /// can be made of such files, but they cannot be mounted or served.
+    pub fn outside_folder(text: &'a str) -> Option<Self> {
+        let (job, path) = text.strip_prefix("job://")?.split_once('/')?;
+        let path = path.trim_end_matches('/');
+        let is_valid = !matches!(job, "" | "..") && !text.contains(char::is_control);
+        (is_valid && Self::leaves_folder(path)).then_some(Self::JobFile { job, path })
+    }
+
+    /// Whether a path is absolute, or has `..` in it.
+    pub fn leaves_folder(path: &str) -> bool {
+        path.starts_with('/') || path.split('/').any(|part| part == "..")
+    }
+
     /// Whether it names something that the cluster has stored or recorded.
     pub fn is_in_cluster(self) -> bool {
         matches!(

@@ -70,6 +70,8 @@ pub enum ModelError {
     ForeignAccount(String),
     #[error("job {0} had no working directory that outlives it; write the model to a volume")]
     NoDirectory(String),
+    #[error("job {0} has not ended; wait for that to add a path outside its working directory")]
+    OutsideActiveJob(String),
     #[error(transparent)]
     SharedDirectory(#[from] muster_state::SharedDirectory),
     #[error(

@@ -112,7 +112,8 @@ pub fn find_output(
     uri: &str,
 ) -> Result<ModelOutput, ModelError> {
     let scope = Scope { state, namespace };
-    let mut output = match StorageUri::parse(uri)? {
+    let parsed = StorageUri::outside_folder(uri).map_or_else(|| StorageUri::parse(uri), Ok)?;
+    let mut output = match parsed {
         StorageUri::Checkpoint { job, pin, path } => checkpoint(scope, job, pin, path)?,
         StorageUri::JobFile { job, path } => job_file(scope, job, path)?,
         StorageUri::Artifact { run, task, output } => artifact(scope, run, task, output)?,
@@ -190,7 +191,12 @@ fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<ModelOutput, Mod
     let run = outputs::run_path(scope.state, job, name, path)?;
     let location = outputs::job_file(scope, job, path, run.as_ref())?.location;
     let has_stopped = !scope.state.has_live_replicas(job.id);
-    let listed_path = if has_stopped { run.map(|run| run.path) } else { None };
+    // Only the job's nodes can tell what it has written outside its folder.
+    let outside = StorageUri::leaves_folder(path).then(|| outputs::in_working_directory(job, path));
+    if outside.is_some() && !has_stopped {
+        return Err(ModelError::OutsideActiveJob(name.to_owned()));
+    }
+    let listed_path = if has_stopped { run.map(|run| run.path).or(outside) } else { None };
     let other_runs = OtherRuns::for_name(name);
     let files = OutputFiles::JobFile {
         job: job.id,

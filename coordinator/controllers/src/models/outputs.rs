@@ -99,7 +99,7 @@ pub(super) fn run_path(
     name: &str,
     path: &str,
 ) -> Result<Option<RunPath>, SharedDirectory> {
-    let inside = join(working_directory(job), path);
+    let inside = in_working_directory(job, path);
     let is_in_workspace = !inside.starts_with('/') && !inside.contains("..");
     let is_shared = job.folder_in_place().is_some()
         || job.has_private_workspace() && !state.is_private_path(job, path)?;
@@ -133,7 +133,7 @@ pub(super) fn job_file(
         return in_sent_folder(scope, job, inside);
     }
 
-    let path = join(working_directory(job), path);
+    let path = in_working_directory(job, path);
     if path.starts_with('/') {
         return locate(scope, job, &path);
     }
@@ -159,6 +159,10 @@ pub(super) fn live_folder(scope: Scope<'_>, name: &str, path: &str) -> Result<Pl
     Ok(place)
 }
 
+pub(super) fn in_working_directory(job: &Job, path: &str) -> String {
+    if path.starts_with('/') { path.to_owned() } else { join(working_directory(job), path) }
+}
+
 fn working_directory(job: &Job) -> &str {
     job.gang.main_gang().roles[0].pod.main_container().working_dir.as_deref().unwrap_or(".")
 }
@@ -166,12 +170,12 @@ fn working_directory(job: &Job) -> &str {
 /// Translates a path in a job's working directory, if that is in the nodes' copies of its folder.
 pub(super) fn working_path_in_copies(job: &Job, path: &str) -> Option<String> {
     job.gang.main_gang().roles[0].pod.options().folder()?;
-    let start = Some(working_directory(job)).filter(|start| !start.starts_with('/'))?;
+    let inside = Some(in_working_directory(job, path)).filter(|path| !path.starts_with('/'))?;
 
     // The node's copy has the name of the original.
     let submitted = job.submit_dir.as_deref();
     let copy = submitted.and_then(|path| path.rsplit('/').find(|part| !part.is_empty()));
-    Some(join(copy.unwrap_or("folder"), &join(start, path)))
+    Some(join(copy.unwrap_or("folder"), &inside))
 }
 
 /// Translates a path that rank 0 of a job sees.

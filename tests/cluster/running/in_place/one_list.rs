@@ -427,3 +427,20 @@ fn every_run_of_a_random_history_delivers_its_own_model() {
         }
     }
 }
+
+#[test]
+fn a_model_is_made_of_an_output_outside_the_folder() {
+    let Some(project) = project_with_link() else { return };
+    let file = fs::canonicalize(project.folder.join("../disk")).unwrap().join("model.pt");
+    for weights in ["first", "second"] {
+        run(&project, "", &format!("python3 save.py {weights} ../disk/model.pt"));
+    }
+
+    for path in ["../disk/model.pt", file.to_str().unwrap()] {
+        muster(&project, &format!("model add net save@1:{path}")).ok();
+        muster(&project, &format!("data add set save@1:{path}")).ok();
+    }
+    for version in [1, 2] {
+        assert_eq!(fetch(&project, &format!("model://net@{version}/model.pt")).unwrap(), "first");
+    }
+}

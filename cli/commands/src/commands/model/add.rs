@@ -9,7 +9,7 @@ use muster_client::api::change_model_request::Change;
 use muster_client::{Client, api};
 use muster_disk::human_size;
 use muster_kinds::models::{Catalog, CopyState};
-use muster_model::{ErrorCode, RunNumber};
+use muster_model::{Address, ErrorCode, RunNumber, StorageUri};
 
 use super::args::AddVersion;
 use super::check_names;
@@ -29,16 +29,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) async fn run(global: &Global, args: &AddVersion) -> Result<(), Failure> {
     let name = &args.name;
     check_names(name, &args.aliases)?;
-    let source = match Source::parse(&args.source)? {
-        Source::Address(_) => {
-            let address = with_scheme(global, &args.source).await?;
-            // Like the name of a job, that of a run stands for its latest checkpoint.
-            let is_run = RunNumber::split(&args.source).1.is_some()
-                && address == format!("job://{}", args.source);
-            Source::parse(&if is_run { format!("checkpoint://{}", args.source) } else { address })?
-        }
-        local @ Source::Local(_) => local,
-    };
+    let source = source(global, &args.source).await?;
     let client = connect(global)?;
     let earlier = match fetch(&client, global, Catalog::Models, name).await {
         Err(failure) if failure.code() == Some(ErrorCode::NO_COORDINATOR) => return Err(failure),
@@ -97,6 +88,24 @@ pub(super) async fn run(global: &Global, args: &AddVersion) -> Result<(), Failur
         }
     }
     Ok(())
+}
+
+async fn source(global: &Global, text: &str) -> Result<Source, Failure> {
+    let uri = match Address::parse(text, |_| false) {
+        Ok(Address::InReplica(_)) => format!("job://{}", text.replacen(':', "/", 1)),
+        _ => text.to_owned(),
+    };
+    if StorageUri::outside_folder(&uri).is_some() && !Path::new(text).exists() {
+        return Ok(Source::Address(uri));
+    }
+    if let local @ Source::Local(_) = Source::parse(text)? {
+        return Ok(local);
+    }
+
+    let address = with_scheme(global, text).await?;
+    // Like the name of a job, that of a run stands for its latest checkpoint.
+    let is_run = RunNumber::split(text).1.is_some() && address == format!("job://{text}");
+    Source::parse(&if is_run { format!("checkpoint://{text}") } else { address })
 }
 
 fn check_size(model: &Path, files: &BTreeMap<PathBuf, PathBuf>) -> Result<(), Failure> {
