@@ -2,25 +2,28 @@
 //! directory of that claim.
 //!
 //! The directory may be in use, so it is never replaced. The files arrive where no job can reach
-//! them, and each gets its place by a rename.
+//! them, and each gets its place by a rename. A file that one of them replaces may be the only
+//! copy of its version, so it is set aside.
 
 mod downloads;
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use muster_blobs::Digest;
 use muster_disk::Durability;
+use muster_files::{ORIGINALS_DIR, REPLACED_DIR};
 use muster_folders::tree;
 use muster_model::data::{ClaimInputs, DataKind};
 use muster_model::{Generation, Uid};
 use muster_proto::v1 as wire;
 use parking_lot::Mutex;
-use rustix::fs::CWD;
+use rustix::fs::{CWD, Mode, OFlags};
 use tokio::task::spawn_blocking;
 
 use super::{DataTree, NodeData, checked, open_directory, path_in};
@@ -117,8 +120,10 @@ impl NodeData {
             let parent = self.layout.create_parent(DataKind::Claim, namespace, inputs.group)?;
             let claim = claim.to_owned();
             let replaces = inputs.replaces;
+            let kept = Path::new(REPLACED_DIR).join(ORIGINALS_DIR).join(format!("{job}.{now}"));
             let place = move || {
-                merge_entry(&open_directory(CWD, &arrival)?, &parent, claim.as_ref(), replaces, 0)?;
+                let rule = Rule { parent: &parent, claim: claim.as_ref(), kept: &kept, replaces };
+                rule.merge(&open_directory(CWD, &arrival)?, &parent, claim.as_ref())?;
                 // What cannot be deleted now goes to the trash later.
                 let _ = muster_disk::remove_tree(&arrival);
                 io::Result::Ok(rustix::fs::syncfs(&parent)?)
@@ -132,48 +137,86 @@ impl NodeData {
     }
 }
 
-/// Moves the entry `name` from one directory to another, without following a link. Unless it
-/// `replaces` files, the newer of two with one name stays.
-fn merge_entry(
-    from: &File,
-    to: &File,
-    name: &OsStr,
+/// How the files that have arrived get into a claim.
+struct Rule<'a> {
+    /// The directory with the claims of the namespace.
+    parent: &'a File,
+    claim: &'a Path,
+    /// The directory in the claim for the files that are replaced.
+    kept: &'a Path,
+    /// Whether the files that arrive win. Otherwise the newer of two with one name does.
     replaces: bool,
-    depth: usize,
-) -> io::Result<()> {
-    let source = path_in(from, "").join(name);
-    let target = path_in(to, "").join(name);
-    match muster_disk::rename_new(&source, &target) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-        renamed => return renamed,
+}
+
+impl Rule<'_> {
+    /// Moves an entry from one directory to another, without following a link. Its `path` begins
+    /// with the claim's name.
+    fn merge(&self, from: &File, to: &File, path: &Path) -> io::Result<()> {
+        let name = path.file_name().unwrap_or_default();
+        let source = path_in(from, "").join(name);
+        let target = path_in(to, "").join(name);
+        match muster_disk::rename_new(&source, &target) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            renamed => return renamed,
+        }
+
+        let new = fs::symlink_metadata(&source)?;
+        let old = fs::symlink_metadata(&target)?;
+        if new.is_dir() != old.is_dir() {
+            let name = name.display();
+            return Err(io::Error::other(format!(
+                "{name} is a directory on only one of the nodes"
+            )));
+        }
+        if !new.is_dir() {
+            if !self.replaces && new.modified()? <= old.modified()? {
+                return Ok(());
+            }
+            let may_be_equal = new.is_file() && new.len() == old.len();
+            if old.is_file() && !(may_be_equal && digest(&source)? == digest(&target)?) {
+                let inside = path.parent().and_then(|it| it.strip_prefix(self.claim).ok());
+                let directory = self.create_kept(inside.unwrap_or(Path::new("")))?;
+                fs::rename(&target, path_in(&directory, "").join(name))?;
+            }
+            return fs::rename(source, target);
+        }
+        if path.iter().count() > MAX_DEPTH {
+            return Err(io::Error::other(format!(
+                "it has more than {MAX_DEPTH} levels of directories"
+            )));
+        }
+
+        let from = open_directory(from, Path::new(name))?;
+        let to = open_directory(to, Path::new(name))?;
+        // This comes first, so that an interrupted merge still has the outdated listing.
+        downloads::remove_outdated(&from, &to, self.replaces)?;
+
+        let entries: Vec<_> = fs::read_dir(path_in(&from, ""))?.collect::<io::Result<_>>()?;
+        entries.iter().try_for_each(|entry| self.merge(&from, &to, &path.join(entry.file_name())))
     }
 
-    let new = fs::symlink_metadata(&source)?;
-    let old = fs::symlink_metadata(&target)?;
-    if new.is_dir() != old.is_dir() {
-        let name = name.display();
-        return Err(io::Error::other(format!("{name} is a directory on only one of the nodes")));
+    /// Opens the directory for the replaced files from `inside`. It is as open as the claim.
+    fn create_kept(&self, inside: &Path) -> io::Result<File> {
+        let mut directory = open_directory(self.parent, self.claim)?;
+        let claim = directory.metadata()?;
+        for name in self.kept.iter().chain(inside) {
+            let is_new = fs::create_dir(path_in(&directory, "").join(name)).is_ok();
+            directory = open_directory(&directory, Path::new(name))?;
+            if is_new {
+                if rustix::process::geteuid().is_root() {
+                    fchown(&directory, Some(claim.uid()), Some(claim.gid()))?;
+                }
+                directory.set_permissions(claim.permissions())?;
+            }
+        }
+        Ok(directory)
     }
-    if !new.is_dir() {
-        let wins = replaces || new.modified()? > old.modified()?;
-        return if wins { fs::rename(source, target) } else { Ok(()) };
-    }
-    if depth == MAX_DEPTH {
-        return Err(io::Error::other(format!(
-            "it has more than {MAX_DEPTH} levels of directories"
-        )));
-    }
+}
 
-    let from = open_directory(from, Path::new(name))?;
-    let to = open_directory(to, Path::new(name))?;
-    // This comes first, so that an interrupted merge still has the outdated listing.
-    downloads::remove_outdated(&from, &to, replaces)?;
-
-    let entries: Vec<_> = fs::read_dir(path_in(&from, ""))?.collect::<io::Result<_>>()?;
-    for entry in entries {
-        merge_entry(&from, &to, &entry.file_name(), replaces, depth + 1)?;
-    }
-    Ok(())
+/// A job may have put a link or a FIFO in the file's place.
+fn digest(path: &Path) -> io::Result<Digest> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Digest::of_reader(File::from(rustix::fs::open(path, flags, Mode::empty())?))
 }
 
 #[cfg(test)]
@@ -189,7 +232,9 @@ mod tests {
 
     fn merge(root: &Path, replaces: bool) -> io::Result<()> {
         let open = |name| open_directory(CWD, &root.join(name)).unwrap();
-        merge_entry(&open("from"), &open("to"), "claim".as_ref(), replaces, 0)
+        let claim = Path::new("claim");
+        let rule = Rule { parent: &open("to"), claim, kept: Path::new("kept/job"), replaces };
+        rule.merge(&open("from"), rule.parent, claim)
     }
 
     #[test]
@@ -218,6 +263,22 @@ mod tests {
 
         merge(root, true).unwrap();
         assert_eq!(fs::read_to_string(root.join("to/claim/a/file")).unwrap(), "arrived");
+    }
+
+    #[test]
+    fn a_replaced_file_is_kept_unless_the_new_one_has_its_content() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        for (name, text) in [("a/equal", "local"), ("a/other", "later")] {
+            write(&root.join("from/claim").join(name), text, 9);
+            write(&root.join("to/claim").join(name), "local", 5);
+        }
+
+        merge(root, false).unwrap();
+        let read = |name| fs::read_to_string(root.join("to/claim").join(name)).ok();
+        assert_eq!(read("a/other").unwrap(), "later");
+        assert_eq!(read("kept/job/a/other").unwrap(), "local");
+        assert_eq!(read("kept/job/a/equal"), None);
     }
 
     fn write_download(directory: &Path, files: &[&str], seconds: u64) {
