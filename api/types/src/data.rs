@@ -10,7 +10,7 @@ use crate::annotations::PER_NODE;
 use crate::container::{PodSpec, VolumeSource};
 use crate::ids::Generation;
 use crate::model_source::ModelLocation;
-use crate::{MergeOrder, Timestamp};
+use crate::{MergeOrder, MergePeer, Timestamp};
 
 /// The claim with the artifacts of a namespace's pipelines. They travel between nodes, so it does
 /// not tie a job to a node.
@@ -107,9 +107,11 @@ pub struct ClaimMerge {
     pub order: MergeOrder,
     /// The paths in the claim below which the job can write. An empty one is the whole claim.
     pub paths: BTreeSet<String>,
-    /// Whether the claim promises all ranks the same files, so that no rank starts if the merge
-    /// fails.
+    /// Always true. Agents of earlier versions only warn of a failed merge without it.
     pub is_required: bool,
+    /// The gang's further nodes, from which the first one gathers the files afterwards.
+    #[serde(default)]
+    pub members: Vec<MergePeer>,
     /// When the gang first started. `None` if it has not yet.
     pub first_start: Option<Timestamp>,
 }

@@ -50,6 +50,9 @@ pub enum MergeTask {
     Warn {
         /// A clause that says why.
         reason: String,
+        /// Whether the node refuses the start instead, if it has files that others may lack.
+        #[serde(default)]
+        is_required: bool,
     },
 }
 

@@ -50,9 +50,13 @@ impl State {
         let task = if self.earlier_starts(job).is_none() {
             MergeTask::Record
         } else if let Some(reason) = obstacle(&nodes, has_survivors) {
-            // One warning is enough, and the module resumes without a merge.
-            let warns = first.name == own.name && checkpoints.is_none();
-            if warns { MergeTask::Warn { reason } } else { MergeTask::Record }
+            // The module resumes without a merge, and survivors have their state in memory.
+            let is_required = !has_survivors;
+            if checkpoints.is_some() {
+                MergeTask::Record
+            } else {
+                MergeTask::Warn { reason, is_required }
+            }
         } else if first.name == own.name {
             let members = nodes[1..].iter().copied().map(peer).collect();
             let may_have_moved = replica.fence.attempt > Attempt(1) && !has_survivors;

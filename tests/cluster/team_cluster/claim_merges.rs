@@ -10,11 +10,8 @@ use super::{apply, run};
 
 /// Creates the claim, and the ConfigMap with the script.
 fn prepare(cluster: &TeamCluster) {
-    prepare_with_mode(cluster, "ReadWriteMany");
-}
-
-fn prepare_with_mode(cluster: &TeamCluster, mode: &str) {
-    let spec = json!({"accessModes": [mode], "resources": {"requests": {"storage": "1Gi"}}});
+    let resources = json!({"requests": {"storage": "1Gi"}});
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": resources});
     let metadata = json!({"name": "train"});
     apply(
         cluster,
@@ -115,42 +112,85 @@ fn all_ranks_resume_from_what_rank_0_has_saved_in_a_claim() {
     }
 }
 
-/// Runs a shell script in the claim on both nodes. Returns the job's logs and its description.
-fn run_script(cluster: &TeamCluster, name: &str, script: &str) -> (String, String) {
+/// Starts a shell script in the claim on both nodes.
+fn start_script(cluster: &TeamCluster, name: &str, script: &str) {
     let mut job = job(name, "", &[]);
     for role in ["Master", "Worker"] {
         let pod = &mut job["spec"]["pytorchReplicaSpecs"][role]["template"]["spec"];
         pod["containers"][0]["command"][2] = json!(format!("cd /mnt/claim; {script}"));
     }
     apply(cluster, &job);
+}
+
+/// Returns the job's logs and its description.
+fn run_script(cluster: &TeamCluster, name: &str, script: &str) -> (String, String) {
+    start_script(cluster, name, script);
     cluster.wait_for_phase(name, "Succeeded");
     let show = |command| run(cluster, &format!("{command} {name}")).stdout;
     (show("logs"), show("describe"))
 }
 
+/// Lets rank 1 end first, so that it is not stopped.
+const PAUSE_OF_RANK_0: &str = "[ $RANK = 1 ] || sleep 1";
+
 #[test]
 #[ignore = "verify: needs root"]
-fn a_new_job_gets_the_missing_files_of_a_claim_and_names_those_that_differ() {
+fn the_node_of_a_claim_gathers_the_shards_of_a_gang_and_decides_what_the_next_one_sees() {
     let Some(cluster) = TeamCluster::up() else { return };
     prepare(&cluster);
-    let save = "echo same >config; echo $RANK >shard; touch -d 2100-01-01 shard; \
-                [ $RANK = 1 ] || { mkdir out; echo 100 >out/step; ln -s out/step last; }";
-    let (_, description) = run_script(&cluster, "first", save);
-    assert!(!description.contains("different states"), "{description}");
+    let save = |step| {
+        format!(
+            "echo same >config; mkdir step-{step}; echo $RANK >step-{step}/shard-$RANK; \
+             [ $RANK = 1 ] || echo {step} >last; {PAUSE_OF_RANK_0}"
+        )
+    };
+    run_script(&cluster, "first", &save(1));
+    let whole = "./config\n./last\n./step-1/shard-0\n./step-1/shard-1\n";
+    until("one node has all shards", || {
+        TeamCluster::NODES.into_iter().find(|machine| files_on(&cluster, *machine) == whole)
+    });
+    run(&cluster, "delete first");
 
-    let resume = "echo rank $RANK resumes from $(cat last shard)";
-    let (logs, description) = run_script(&cluster, "second", resume);
-    for line in ["rank 0 resumes from 100 0", "rank 1 resumes from 100 1"] {
-        assert!(logs.contains(line), "{logs}{description}");
-    }
-    assert!(description.contains(" in shard, and each keeps its own"), "{description}");
+    let look = "echo sees $(cat last) $(echo step-*/*).";
+    let rotate = format!("{look}; [ $RANK = 1 ] || rm -r step-1; {}", save(2));
+    let (logs, description) = run_script(&cluster, "second", &rotate);
+    let seen = logs.matches("sees 1 step-1/shard-0 step-1/shard-1.").count();
+    assert_eq!(seen, 2, "{logs}{description}");
 
-    // The job's account cannot put the file there.
-    let second = TeamCluster::NODES[usize::from(!description.contains("and node-1 in"))];
-    let out = cluster.machines.data(second).join("agent/claims/vision/train/out");
-    cluster.shell_on(second, &format!("rm -r {0}; mkdir -m 755 {0}", out.display())).ok();
-    let (_, description) = run_script(&cluster, "third", "true");
-    assert!(description.contains("cannot copy out/step in claim train"), "{description}");
+    let (logs, description) = run_script(&cluster, "third", &format!("{look}; {PAUSE_OF_RANK_0}"));
+    let seen = logs.matches("sees 2 step-2/shard-0 step-2/shard-1.").count();
+    assert_eq!(seen, 2, "{logs}{description}");
+    assert!(description.contains("had outdated copies of"), "{description}");
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn the_shards_of_a_stopped_gang_are_gathered_before_the_next_job_starts() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    prepare(&cluster);
+    start_script(&cluster, "first", "echo $RANK >shard-$RANK; echo has saved; sleep 1000");
+    cluster.wait_for_logs("first", "has saved", 2);
+    run(&cluster, "suspend first");
+    cluster.wait_for_phase("first", "Suspended");
+
+    let look = format!("echo sees $(cat shard-*); {PAUSE_OF_RANK_0}");
+    let (logs, description) = run_script(&cluster, "second", &look);
+    assert_eq!(logs.matches("sees 0 1").count(), 2, "{logs}{description}");
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_new_job_does_not_start_from_files_that_each_node_has_written_under_one_name() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    prepare(&cluster);
+    let save = format!("echo $RANK >shard; echo $RANK >train.log; {PAUSE_OF_RANK_0}");
+    run_script(&cluster, "first", &save);
+
+    start_script(&cluster, "second", "echo has started");
+    until("the start is refused", || {
+        run(&cluster, "describe second").stdout.find("has written shard, which the claim's own")
+    });
+    assert!(!cluster.muster(&["logs", "second"]).stdout.contains("has started"));
 }
 
 #[test]
@@ -173,24 +213,6 @@ fn no_rank_starts_until_its_node_has_the_files_of_a_claim() {
 
     cluster.shell_on(second, &format!("chmod 777 {}", out.display())).ok();
     assert_result(&cluster, "train", 5);
-}
-
-#[test]
-#[ignore = "long: needs root"]
-fn a_failed_merge_only_warns_if_the_claim_does_not_promise_the_same_files() {
-    let Some(cluster) = TeamCluster::up() else { return };
-    prepare_with_mode(&cluster, "ReadWriteOnce");
-    let [_, second] = train_until_step_7(&cluster, job("train", "", &[]));
-
-    let out = cluster.machines.data(second).join("agent/claims/vision/train/out");
-    cluster.shell_on(second, &format!("mkdir -m 755 {}", out.display())).ok();
-    run(&cluster, "suspend train");
-    cluster.wait_for_phase("train", "Suspended");
-    run(&cluster, "resume train");
-    cluster.wait_for_logs("train", "starts after step 5", 1);
-    until("the job has a warning", || {
-        run(&cluster, "describe train").stdout.find("in claim train are not copied")
-    });
 }
 
 #[test]

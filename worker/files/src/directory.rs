@@ -17,6 +17,7 @@
 //! folders/<job uid>/tmp/<role>-<index>/
 //!                                 what a replica left in its `/tmp`; stays as long as its logs
 //! outgoing/<job uid>/             a job's entry of `folders`, while another takes its place
+//! gathered-claims/<namespace>/<claim> the files that the claim's own node has gathered from here
 //! claim-merges/<job uid>/<claim>/ when the job has used a claim, and the files of its last merge
 //! bases/<digest>-<uid>-<suffix>/  an unpacked folder that the copies of several jobs share
 //! base-users/<job uid>/           which base a job's copy uses, and how
@@ -148,6 +149,11 @@ impl DataDirectory {
     /// The directory with a job's copy of its folder, and with what the job writes next to it.
     pub fn copies_of(&self, job: &Uid) -> PathBuf {
         self.folder_of(job).join("copy")
+    }
+
+    /// The lists of the files that the nodes of claims have gathered from this one.
+    pub(crate) fn gathered_claims(&self) -> PathBuf {
+        self.0.join("gathered-claims")
     }
 
     pub fn claim_merges(&self) -> PathBuf {

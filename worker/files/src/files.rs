@@ -162,6 +162,11 @@ impl Files {
         merge::written_claims::record_end(&self.shared, job, key, end).await;
     }
 
+    /// Has the nodes of a job's claims gather what it has written here, once it has ended here.
+    pub async fn hand_in_claims(&self, job: &Uid) {
+        merge::written_claims::gather::hand_in(&self.shared, job).await;
+    }
+
     /// Returns the folder in which a job runs on this node, with the rights to read its files.
     ///
     /// # Errors

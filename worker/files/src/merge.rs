@@ -39,7 +39,7 @@ use tracing::debug;
 
 pub use self::files::{ORIGINALS_DIR, REPLACED_DIR};
 use super::rights;
-use super::shared::{Key, Shared};
+use super::shared::Shared;
 use crate::rights::ReplicaAccount;
 use copy::{FolderCopy, Inventory, Start, Starts};
 pub(crate) use peers::CopySource;
@@ -71,6 +71,14 @@ enum Error {
     NoCheckpoints { node: String, reason: String },
     #[error("node {node} cannot reach the agent of another node of the job")]
     NotMerged { node: String },
+    #[error("{0}")]
+    Impossible(String),
+    #[error(
+        "node {node} has written {names}, which the claim's own node lacks or has in another \
+         version. Stop the job, save the files with `muster cp pvc://{claim} DIRECTORY`, and \
+         discard those of that node with `muster disk delete claim/{claim} --node {node}`"
+    )]
+    Differs { node: String, claim: String, names: String },
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -79,14 +87,15 @@ enum Error {
 #[derive(Debug)]
 struct Merge<'a> {
     copy: Arc<FolderCopy>,
-    key: Key,
-    spec: &'a LaunchSpec,
+    fence: Fence,
+    /// The replica that waits for the merge, and gets its messages.
+    replica: Option<&'a LaunchSpec>,
     /// The names of the gang's nodes.
     gang: &'a [String],
     checkpoints: Option<&'a MergeCheckpoints>,
     /// Whether earlier starts may have left files that belong to root.
     allows_root: bool,
-    /// Whether the ranks were promised the same files, so that none may start without them.
+    /// Whether no rank may start unless all have the same files.
     is_required: bool,
     /// Whether the gang has run before, and so may have written files.
     is_restart: bool,
@@ -119,20 +128,28 @@ pub(crate) async fn run(
     };
     let merge = Merge {
         copy: Arc::new(copy),
-        key: (spec.id, spec.fence),
-        spec,
+        fence: spec.fence,
+        replica: Some(spec),
         gang: &order.nodes,
         checkpoints: order.checkpoints.as_ref(),
         allows_root: chosen.is_some_and(|chosen| chosen.allows_root),
-        is_required: false,
+        is_required: order.checkpoints.is_none() && order.nodes.len() > 1,
         is_restart: true,
     };
 
-    Box::pin(merge.run(&order.task)).await.map_err(|error| match error {
+    let merging = async {
+        merge.run(&order.task).await?;
+        merge.check_members(&order.task).await
+    };
+    Box::pin(merging).await.map_err(|error| match error {
         Error::NoCheckpoints { .. } => Failure {
             cause: Some(StartFailure::CheckpointsNotHandedOver),
             ..Failure::transient(error.to_string())
         },
+        Error::NotServed | Error::Impossible(_) => Failure::transient(format!(
+            "its ranks would start from different files, because {error}. Write checkpoints to a \
+             volume that all nodes share, or use muster.checkpoint()"
+        )),
         _ => Failure::transient(format!(
             "the files that the job has written cannot be copied to node {}: {error}",
             shared.config.node_name
@@ -157,7 +174,7 @@ pub(crate) fn copy_records(
 
 impl Merge<'_> {
     async fn run(&self, task: &MergeTask) -> Result<(), Error> {
-        let fence = self.spec.fence;
+        let fence = self.fence;
         let starts = self.copy.blocking(FolderCopy::starts).await?;
         if starts.last_fence() == Some(fence) {
             return Ok(());
@@ -175,8 +192,14 @@ impl Merge<'_> {
         let result = match task {
             MergeTask::Record => Ok(false),
             MergeTask::Receive(_) if !self.is_restart => Ok(false),
-            MergeTask::Warn { reason } => {
-                self.warn(reason).await;
+            MergeTask::Warn { reason, is_required } => {
+                if *is_required {
+                    self.fail_if_files_are_required(Error::Impossible(reason.clone())).await?;
+                }
+                // One warning is enough.
+                if self.gang.first() == Some(&self.copy.shared.config.node_name) {
+                    self.warn(reason).await;
+                }
                 Ok(false)
             }
             MergeTask::Collect { members, others } => self.collect(starts, members, others).await,
@@ -186,11 +209,12 @@ impl Merge<'_> {
             && is_new_node
             && !claim.is_main
         {
-            Box::pin(self.copy_earlier_files(claim, first)).await;
+            Box::pin(self.copy_earlier_files(claim, first)).await?;
         }
         let is_merged = match result {
             // A cluster has TLS on all nodes or on none, so all of them get here.
             Err(error @ Error::NotServed) => {
+                self.fail_if_files_are_required(Error::NotServed).await?;
                 if matches!(task, MergeTask::Collect { .. }) && self.checkpoints.is_none() {
                     self.warn(&error.to_string()).await;
                 }
@@ -215,7 +239,7 @@ impl Merge<'_> {
 
     /// Records that the copy is ready for this start, which ends the wait of the other nodes.
     async fn finish(&self, is_merged: bool) -> Result<(), Error> {
-        let fence = self.spec.fence;
+        let fence = self.fence;
         let node = self.copy.shared.config.node_name.clone();
         let nodes = self.gang.to_vec();
         let last = Some(Start { fence, node, nodes, is_merged, taken_over: Vec::new() });
@@ -233,7 +257,7 @@ impl Merge<'_> {
 
     /// Lets other nodes read the copy.
     async fn open_to_peers(&self, starts: Starts) -> io::Result<()> {
-        let starts = Starts { unpacked: Some(self.spec.fence), ..starts };
+        let starts = Starts { unpacked: Some(self.fence), ..starts };
         let allows_root = self.allows_root;
         let opening = self.copy.blocking(move |copy| {
             if allows_root && let Some(account) = &copy.account {
@@ -251,7 +275,7 @@ impl Merge<'_> {
         members: &[MergePeer],
         others: &[MergePeer],
     ) -> Result<bool, Error> {
-        let fence = self.spec.fence;
+        let fence = self.fence;
         // The first merge of a placement has already taken what earlier nodes have.
         let has_moved = starts.last_fence().is_none_or(|last| last.attempt != fence.attempt);
         let required = self.checkpoints.filter(|it| !it.required_nodes.is_empty());
@@ -388,7 +412,7 @@ impl Merge<'_> {
 
         self.report(format!("waiting for node {} to collect the job's files", first.node));
         let remote = RemoteCopy::new(&self.copy, first)?;
-        let merged = remote.wait_for(Question::Merged(self.spec.fence)).await?;
+        let merged = remote.wait_for(Question::Merged(self.fence)).await?;
         if !merged.last.is_some_and(|start| start.is_merged) {
             self.fail_if_files_are_required(Error::NotMerged { node: remote.node }).await?;
             return Ok(false);
@@ -419,7 +443,7 @@ impl Merge<'_> {
         let mut questions = JoinSet::new();
         for (index, member) in members.iter().enumerate() {
             let remote = RemoteCopy::new(&self.copy, member)?;
-            let question = Question::MemberInventory(self.spec.fence);
+            let question = Question::MemberInventory(self.fence);
             questions.spawn(async move {
                 let inventory = remote.wait_for(question).await;
                 inventory.map(|inventory| (index, (remote, inventory)))
@@ -481,11 +505,15 @@ impl Merge<'_> {
     }
 
     async fn notify(&self, text: String) {
-        self.copy.shared.notify(self.key, text).await;
+        if let Some(spec) = self.replica {
+            self.copy.shared.notify((spec.id, spec.fence), text).await;
+        }
     }
 
     fn report(&self, text: String) {
-        self.copy.shared.replicas.report_progress(self.key, text);
+        if let Some(spec) = self.replica {
+            self.copy.shared.replicas.report_progress((spec.id, spec.fence), text);
+        }
     }
 }
 

@@ -244,16 +244,6 @@ impl State {
         ValueType::Flag.canonical(value).is_ok_and(|value| value == "true")
     }
 
-    /// Whether a claim's manifest asks for the same files on all nodes.
-    pub(super) fn is_read_write_many(&self, namespace: &str, name: &str) -> bool {
-        let object = self.tables().objects.get(&claim_object(namespace, name));
-        let Some(object) = object else { return false };
-        // An unreadable claim may ask for that.
-        let Ok(manifest) = object.manifest::<Value>(name) else { return true };
-        let modes = manifest["spec"]["accessModes"].as_array();
-        modes.is_some_and(|modes| modes.iter().any(|mode| mode == "ReadWriteMany"))
-    }
-
     /// Whether the files that the jobs of a claim would follow are missing.
     pub fn is_claim_lost(&self, namespace: &str, name: &str) -> bool {
         let copies = self.copies_of_claim(namespace, name);

@@ -53,6 +53,8 @@ impl State {
         let obstacle = obstacle(&nodes, has_survivors).or_else(|| {
             (sharing > 0).then(|| "only some of them have their claims on shared storage".into())
         });
+        let further = nodes[1..].iter().filter(|node| !node.peer_address.is_empty());
+        let members: Vec<MergePeer> = further.copied().map(peer).collect();
         // The module copies its checkpoints between the nodes, and a merge would damage them.
         let task = if self.checkpoints_in_copies(job).is_some() {
             MergeTask::Record
@@ -68,21 +70,19 @@ impl State {
                 MergeTask::Record
             }
         } else if let Some(reason) = obstacle {
-            if first.name == own.name { MergeTask::Warn { reason } } else { MergeTask::Record }
+            MergeTask::Warn { reason, is_required: !has_survivors }
         } else if first.name == own.name {
-            let members = nodes[1..].iter().copied().map(peer).collect();
             let others =
                 if has_survivors { Vec::new() } else { self.holders_outside(job, claim, &ids) };
-            MergeTask::Collect { members, others }
+            MergeTask::Collect { members: members.clone(), others }
         } else {
             MergeTask::Receive(peer(first))
         };
 
         let nodes = nodes.iter().map(|node| node.name.to_string()).collect();
         let order = MergeOrder { nodes, task, checkpoints: None };
-        let is_required = self.is_read_write_many(job.key.namespace.as_str(), claim);
         let first_start = earlier.map(|earlier| earlier.first);
-        Some(ClaimMerge { order, paths, is_required, first_start })
+        Some(ClaimMerge { order, paths, is_required: true, members, first_start })
     }
 
     /// Returns the reachable nodes outside a gang that have a directory of a claim.

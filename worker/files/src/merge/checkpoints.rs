@@ -63,7 +63,7 @@ impl Merge<'_> {
             }
         }
 
-        let generation = self.spec.fence.generation;
+        let generation = self.fence.generation;
         let installing = self.copy.blocking(move |copy| {
             hand_over(copy)?;
             let name = copy.name.as_path();

@@ -77,6 +77,9 @@ pub(super) struct Inventory {
     /// See [`FolderCopy::is_moved_claim`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_moved_claim: bool,
+    /// Whether these are the earlier files of a claim's own node, which count on all others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_main: bool,
 }
 
 /// A copy. All methods but [`FolderCopy::blocking`] block.
@@ -242,7 +245,7 @@ impl FolderCopy {
             versions,
             warning,
             absorbed: records.absorbed,
-            is_moved_claim: false,
+            ..Inventory::default()
         })
     }
 

@@ -80,7 +80,7 @@ impl Merge<'_> {
         let sent = self.copy.blocking(move |copy| Ok(copy.sent_files(&name))).await?;
         let Some(sent) = sent else { return Ok(()) };
 
-        let fence = Some(self.spec.fence);
+        let fence = Some(self.fence);
         let mut superseded = Versions::default();
         let mut adopted = Versions::default();
         for (remote, inventory) in found.iter_mut().filter(|(_, other)| other.sent != own.sent) {

@@ -26,6 +26,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
 use super::copy::{FolderCopy, Inventory};
+use super::written_claims::gather;
 use super::{Error, checkpoints, claims, files, mounted, mounted_runs};
 use crate::directory::is_safe_component;
 use crate::shared::Shared;
@@ -56,6 +57,12 @@ pub(super) enum Question {
     Merged(Fence),
     /// What a claim had before the job, or `None` until its directory is ready for this start.
     EarlierFiles(Fence),
+    /// The inventory of a claim, or `None` unless this start was the last, and has ended.
+    Ended(Fence),
+    /// Asks the node of a claim to gather the job's files from the node with this name.
+    Gather(String),
+    /// Says that the node of a claim has gathered the job's files, except for these.
+    Gathered(Vec<OsString>),
     /// The SHA-256 of each file.
     Digests(Vec<OsString>),
     /// A tree with the files, which are named by their positions. Its name changes with the
@@ -113,6 +120,12 @@ impl Source for CopySource {
             }));
         }
 
+        if let (Question::Gather(node), Some(claim)) = (&question, &copy.claim) {
+            let gathering = gather::from_node(&self.0, &copy.job, &claim.name, node, None);
+            Box::pin(gathering).await.map_err(|error| Status::aborted(error.to_string()))?;
+            return Ok(json_chunks(b"null"));
+        }
+
         if let Question::Outputs(question) = question {
             return Ok(mounted::answer(copy, question));
         }
@@ -155,7 +168,15 @@ fn answer(copy: &FolderCopy, question: &Question) -> io::Result<Vec<u8>> {
                 Some(claim) if copy.exists() => claim.scan_earlier(&copy.records())?.0,
                 _ => Versions::default(),
             };
-            Some(Inventory { versions, ..Inventory::default() })
+            let is_main = copy.claim.as_ref().is_some_and(|claim| claim.is_main);
+            Some(Inventory { versions, is_main, ..Inventory::default() })
+        }
+        Question::Ended(fence) if gather::ended_start(copy)? == Some(*fence) => {
+            Some(copy.inventory()?)
+        }
+        Question::Gathered(others) => {
+            gather::note_gathered(copy, others)?;
+            None
         }
         Question::AnyInventory if copy.exists() => Some(copy.inventory()?),
         Question::Merged(fence) if starts.last_fence() == Some(*fence) => {
@@ -282,7 +303,7 @@ impl RemoteCopy {
         Ok(response.map_err(|_| tree::Error::Stalled)??)
     }
 
-    fn failure(&self, source: tree::Error) -> Error {
+    pub(super) fn failure(&self, source: tree::Error) -> Error {
         Error::Transfer { node: self.node.clone(), source: Box::new(source) }
     }
 }

@@ -22,7 +22,7 @@ use super::{Error, Merge};
 use crate::names::{namespace_option, some_names};
 
 /// Keeps a request below the limit of a message, even with the longest paths.
-const MAX_PATHS_PER_REQUEST: usize = 500;
+pub(super) const MAX_PATHS_PER_REQUEST: usize = 500;
 /// Progress is reported after each request.
 const MAX_BYTES_PER_REQUEST: u64 = 1 << 30;
 /// So little is fetched even into the reserve of a disk, which the job itself may be using.
@@ -59,7 +59,7 @@ impl Merge<'_> {
         let per_node =
             versions::leave_own_state(node, &own.versions, last_start, &mut changes, &mut choices);
 
-        let generation = self.spec.fence.generation;
+        let generation = self.fence.generation;
         let staged = self.fetch(changes, sources).await?;
         let written = own.versions.clone();
         let installing = self.copy.blocking(move |copy| match &copy.claim {
@@ -81,7 +81,7 @@ impl Merge<'_> {
     }
 
     /// Returns the choices that this node takes over, and the changes that lead there.
-    async fn plan(
+    pub(super) async fn plan(
         &self,
         own: &Inventory,
         mut choices: Choices,
@@ -119,14 +119,15 @@ impl Merge<'_> {
     }
 
     async fn warn_about_replaced(&self, written: &Versions, kept: Vec<PathBuf>) {
-        let generation = self.spec.fence.generation;
+        let Some(spec) = self.replica else { return };
+        let generation = self.fence.generation;
         let Some(ClaimDirectory { job, .. }) = &self.copy.claim else {
             let place = format!(
                 "fetch the version of {0} with `muster cp \
                  {1}{2}/{0}:{REPLACED_DIR}/before-{generation} .`",
-                self.spec.short_name,
-                namespace_option(self.spec),
-                self.spec.job.name,
+                spec.short_name,
+                namespace_option(spec),
+                spec.job.name,
             );
             return self.say_where_kept(&kept, &place).await;
         };
@@ -342,23 +343,34 @@ fn install_in_claim(
     staged: Vec<Staged>,
     mut choices: Choices,
 ) -> io::Result<Installed> {
-    let mut installed = Installed::default();
-    if !staged.is_empty() {
-        // The announcement replaces the record of earlier deliveries.
-        let protection = claim.protection(&copy.records(), written)?;
-        claim.announce(&copy.shared.data.claim_merges(), &download_directory(copy), &staged)?;
-        hand_over(copy)?;
-        installed = claim.install(&protection, generation, staged)?;
-        // The records may be on another disk, and must not get ahead of the files.
-        sync_file_system(&claim.path().join("."))?;
-    }
-
+    let installed = deliver(copy, claim, written, generation, staged)?;
     for path in &installed.in_use {
         choices.remove(path);
     }
     let merged = claim.record(choices)?;
     copy.write_merged(&merged)?;
     ClaimDirectory::forget_deliveries(&copy.records(), &merged)?;
+    Ok(installed)
+}
+
+/// Puts fetched files into a claim, where no job takes them for writes of its own. Blocks.
+pub(super) fn deliver(
+    copy: &FolderCopy,
+    claim: &ClaimDirectory,
+    written: &Versions,
+    generation: Generation,
+    staged: Vec<Staged>,
+) -> io::Result<Installed> {
+    if staged.is_empty() {
+        return Ok(Installed::default());
+    }
+    // The announcement replaces the record of earlier deliveries.
+    let protection = claim.protection(&copy.records(), written)?;
+    claim.announce(&copy.shared.data.claim_merges(), &download_directory(copy), &staged)?;
+    hand_over(copy)?;
+    let installed = claim.install(&protection, generation, staged)?;
+    // The records may be on another disk, and must not get ahead of the files.
+    sync_file_system(&claim.path().join("."))?;
     Ok(installed)
 }
 

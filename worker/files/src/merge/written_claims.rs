@@ -1,12 +1,12 @@
 //! Merges what a gang has written in its nodes' directories of a claim, as its folder is merged.
 //!
-//! A claim differs from a copy of a folder in two ways. It holds files of other jobs, which a merge
-//! leaves alone; see [`earlier_files`]. And `ReadWriteMany` promises all ranks the same files, so a
-//! restart with such a claim fails if a merge that is possible in this cluster does not succeed,
-//! unless the job has written only logs.
+//! Unlike a copy of a folder, a claim holds files of other jobs, which a merge leaves alone. Its
+//! own node gathers what a gang leaves on the others, see [`gather`], and gives the result to the
+//! nodes of the next gang, see [`earlier_files`].
 
 mod directory;
 mod earlier_files;
+pub(crate) mod gather;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -72,6 +72,9 @@ pub(crate) async fn run(
     }
 
     for (name, copy) in &claims {
+        if !copy.is_extra {
+            Box::pin(gather::before_start(shared, spec, name)).await;
+        }
         let Some(order) = &copy.merge else { continue };
         let task = Task { shared, spec, chosen, name, copy, order };
         let failure = |error: Error| {
@@ -114,23 +117,18 @@ impl Task<'_> {
         let order = &self.order.order;
         let merge = Merge {
             copy,
-            key: (self.spec.id, self.spec.fence),
-            spec: self.spec,
+            fence: self.spec.fence,
+            replica: Some(self.spec),
             gang: &order.nodes,
             checkpoints: None,
             allows_root: false,
-            is_required: self.order.is_required,
+            is_required: true,
             is_restart: self.order.first_start.is_some(),
         };
 
         for attempt in 1.. {
             match merge.run(&order.task).await {
                 Err(Error::Transfer { .. } | Error::Io(_)) if attempt < MAX_ATTEMPTS => {}
-                Err(error) if !merge.is_required => {
-                    let node = &self.shared.config.node_name;
-                    merge.warn(&format!("node {node} cannot fetch them: {error}")).await;
-                    return merge.finish(false).await;
-                }
                 result => {
                     result?;
                     break;
@@ -158,6 +156,11 @@ impl Task<'_> {
             job: format!("{}-{short_uid}", spec.job.name),
             rights: confined.map(|chosen| chosen.account.clone()),
             owner: chosen.map(|it| Account { gid: it.namespace_group, ..it.account.clone() }),
+            first: match &order.order.task {
+                MergeTask::Receive(first) => Some(first.clone()),
+                _ => None,
+            },
+            members: order.members.clone(),
         };
 
         let lock = shared.locks.get(&format!("{}/{name}", spec.job_uid), &BTreeMap::new());
@@ -231,8 +234,8 @@ pub(crate) fn is_log(path: &Path) -> bool {
 }
 
 impl Merge<'_> {
-    /// Returns `error` if this node has files of the job that all ranks were promised, and that
-    /// other nodes may lack. A job that has written only logs starts alike everywhere.
+    /// Returns `error` if this node has files of the job that other nodes may lack. A job that has
+    /// written only logs starts alike everywhere.
     pub(super) async fn fail_if_files_are_required(&self, error: Error) -> Result<(), Error> {
         if !self.is_required {
             return Ok(());
@@ -244,7 +247,7 @@ impl Merge<'_> {
 
     /// Waits until the other nodes have taken over the merged files. One that cannot reach this
     /// node does not know whether it lacks any.
-    async fn check_members(&self, task: &MergeTask) -> Result<(), Error> {
+    pub(super) async fn check_members(&self, task: &MergeTask) -> Result<(), Error> {
         let MergeTask::Collect { members, .. } = task else { return Ok(()) };
         let starts = self.copy.blocking(FolderCopy::starts).await?;
         if !self.is_required || !starts.last.is_some_and(|start| start.is_merged) {
@@ -254,7 +257,7 @@ impl Merge<'_> {
         for member in members {
             self.report(format!("waiting for node {} to take over the job's files", member.node));
             let remote = RemoteCopy::new(&self.copy, member)?;
-            let answer = remote.wait_for(Question::Merged(self.spec.fence)).await?;
+            let answer = remote.wait_for(Question::Merged(self.fence)).await?;
             if !answer.last.is_some_and(|start| start.is_merged) {
                 self.fail_if_files_are_required(Error::NotMerged { node: remote.node }).await?;
             }

@@ -146,6 +146,8 @@ impl Replica {
             Origin::Ended(_) => None,
         };
         let end = SystemTime::now();
+        let has_succeeded =
+            exit.as_ref().is_some_and(|it| it.status.is_success() && !it.after_stop);
         if let Some(exit) = exit {
             // A start that has failed is repeated cold.
             let has_failed_to_start = matches!(exit.status, ExitStatus::StartFailed { .. });
@@ -157,6 +159,10 @@ impl Replica {
         }
         if let Some(job) = job_with_claims {
             self.shared.files.record_end_of_claims(&job, self.key, end).await;
+            // After another end the gang may restart, which must not wait for this.
+            if has_succeeded {
+                Box::pin(self.shared.files.hand_in_claims(&job)).await;
+            }
         }
         reap(self.exiting_shim.take()).await;
         let removed = self.orders.wait_for(|orders| orders.remove).await.is_ok();

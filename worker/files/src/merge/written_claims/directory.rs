@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use muster_disk::optional;
 use muster_folders::outputs::{CopyRecords, Found, Scan, modification_time, with_path};
-use muster_model::{Fence, Generation};
+use muster_model::{Fence, Generation, MergePeer};
 use muster_outputs::Class;
 use muster_outputs::versions::{
     Change, Choice, Choices, History, Kind, Version, Versions, is_within,
@@ -38,6 +38,12 @@ pub(crate) struct ClaimDirectory {
     pub(super) rights: Option<Account>,
     /// Whom new files belong to, unless that is the agent's user.
     pub(crate) owner: Option<Account>,
+    /// The gang's first node, for the others.
+    #[serde(default)]
+    pub(super) first: Option<MergePeer>,
+    /// The gang's nodes but the first.
+    #[serde(default)]
+    pub(super) members: Vec<MergePeer>,
 }
 
 /// The job's view of the directory before a merge changes it.

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_disk::optional;
-use muster_model::{Fence, Rank, Timestamp};
+use muster_model::{Fence, Rank, Timestamp, Uid};
 use muster_outputs::versions::Versions;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
@@ -28,7 +28,7 @@ const MAX_PERIODS: usize = 256;
 
 /// Held while a record is changed. The lock of a merge would not do, because its holder waits for
 /// other nodes.
-static CHANGING: Mutex<()> = Mutex::new(());
+pub(super) static CHANGING: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
@@ -89,6 +89,11 @@ impl Record {
     fn write(&mut self, records: &Path) -> io::Result<()> {
         self.directory = DirectoryId::of(&self.claim)?;
         write_record(&records.join(RECORD_FILE), self)
+    }
+
+    /// Whether none of the job's replicas runs on this node.
+    pub(super) fn has_ended(&self) -> bool {
+        self.periods.iter().all(|period| period.end.is_some())
     }
 
     /// Whether an entry was created or modified while the job ran. A change of its mode or owner
@@ -195,14 +200,27 @@ pub(super) fn announce(
     claim: &ClaimDirectory,
     files: &Versions,
 ) -> io::Result<()> {
-    for job in muster_disk::entries(all_records)? {
-        let records = job.path().join(&claim.name);
-        // A damaged record fails the merges of its own job.
-        if let Ok(Some(record)) = Record::read(&records)
-            && record.claim.parent == claim.parent
-        {
-            change_deliveries(&records, |known| known.0.extend(files.0.clone()))?;
-        }
+    for (job, _) in users(all_records, &claim.parent, &claim.name)? {
+        let records = all_records.join(job.0).join(&claim.name);
+        change_deliveries(&records, |known| known.0.extend(files.0.clone()))?;
     }
     Ok(())
+}
+
+/// Returns the jobs that have used the claim `name` in the directory `parent` on this node.
+pub(super) fn users(
+    all_records: &Path,
+    parent: &Path,
+    name: &str,
+) -> io::Result<Vec<(Uid, Record)>> {
+    let mut users = Vec::new();
+    for job in muster_disk::entries(all_records)? {
+        // A damaged record fails the merges of its own job.
+        if let Ok(Some(record)) = Record::read(&job.path().join(name))
+            && record.claim.parent == parent
+        {
+            users.push((Uid(job.file_name().to_string_lossy().into_owned()), record));
+        }
+    }
+    Ok(users)
 }

@@ -74,6 +74,8 @@ impl Node {
             job: job.into(),
             rights: None,
             owner: None,
+            first: None,
+            members: Vec::new(),
         };
         let merged = Versions::default();
         Replica { node: self, claim, merged, last_start: None, conflicts: Vec::new() }
