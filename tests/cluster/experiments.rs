@@ -275,7 +275,8 @@ fn a_service_that_comes_late_stops_trials_early() {
             "maxTrialCount: 8",
             "maxTrialCount: 4\n  earlyStopping: {algorithmName: medianstop}",
         );
-    instance.muster(&["apply", "-f", &write(&instance, &text)]).ok();
+    // The trials count themselves in one file.
+    instance.muster(&["apply", "--workspace", "shared", "-f", &write(&instance, &text)]).ok();
     until("it says what it waits for", || {
         let shown = instance.muster(&["get", "experiment", "rate", "-o", "json"]).ok().stdout;
         shown.contains(&format!("early stopping service {address}")).then_some(())

@@ -152,7 +152,8 @@ fn a_trial_gets_prepared_data_but_no_checkpoint_of_an_earlier_run() {
     project.muster("run --no-install -- sh prepare.sh rows").ok();
     project.muster("run --no-install -- sh train.sh 9").ok();
     let search = |options: &str| {
-        let line = format!("search x=2 --minimize loss --no-install{options} -- sh train.sh {{x}}");
+        let line =
+            format!("search x=2,3 --minimize loss --no-install{options} -- sh train.sh {{x}}");
         project.muster(&line)
     };
 

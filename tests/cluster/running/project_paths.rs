@@ -44,6 +44,7 @@ fn a_run_in_a_subfolder_records_and_repeats_its_repository() {
     let again = shell(&project, "cd scripts; muster run --from fit@1 --share ../images");
     assert!(again.stdout.contains("scale: 1") && again.stdout.contains("2.jpg"), "{again:#?}");
     assert!(!again.stderr.contains("../images"), "{again:#?}");
+    assert!(!again.stderr.contains("no overlay"), "{again:#?}");
     let plan = shell(&project, "cd scripts; muster run --from fit@1 --dry-run");
     assert!(plan.stderr.contains("../images") && !plan.stderr.contains("1.jpg"), "{plan:#?}");
     shell(&project, "muster cp job://fit-repeat all; cd all; cat model parent-folder/log
@@ -59,7 +60,7 @@ fn a_run_in_a_subfolder_records_and_repeats_its_repository() {
     assert_eq!(compared["code"][0]["files"], serde_json::json!([]));
     assert!(shell(&project, "muster run --from own -e CASE_SEED=3").stdout.contains("scale: 2"));
     let copy = "muster cp job://own-repeat ../all; cat ../all/model ../all/parent-folder/log";
-    assert_eq!(shell(&project, copy).stdout, "3\n");
+    assert_eq!(shell(&project, copy).stdout, "3\n3\n");
 }
 
 #[test]

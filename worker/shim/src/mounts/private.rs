@@ -49,7 +49,7 @@ fn descriptor_path(fd: &OwnedFd) -> String {
 }
 
 /// An overlay would hide what is mounted below its lower directory.
-pub(super) fn has_mounts_below(directory: &Path) -> io::Result<bool> {
+fn has_mounts_below(directory: &Path) -> io::Result<bool> {
     Ok(mount_points()?.iter().any(|point| point != directory && point.starts_with(directory)))
 }
 

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use muster_agent_core::launch::value_of;
 use muster_model::{RELATIVE_TARGET, VolumeMount, VolumeSource};
 
-use super::private::{has_mounts_below, overlay};
+use super::private::{mount_points, overlay};
 use super::scratch::own_project;
 use super::table::{Bind, MountTable, open_path};
 use super::{Need, Volumes};
@@ -112,7 +112,12 @@ impl Project {
     }
 
     fn overlay(&self, shared: &[PathBuf], scratch: &Path) -> io::Result<PathBuf> {
-        if has_mounts_below(&self.original)? {
+        // The overlay would hide a mount, unless it is bound again with a shared path.
+        let is_hidden = |point: &PathBuf| {
+            let is_inside = *point != self.original && point.starts_with(&self.original);
+            is_inside && !shared.iter().any(|path| point.starts_with(path))
+        };
+        if mount_points()?.iter().any(is_hidden) {
             return Err(io::Error::other("it contains mounts"));
         }
         // In the overlay, the copy's links to shared paths would point to themselves.
