@@ -82,7 +82,9 @@ fn its_backup_has_the_same_objects_runs_marks_and_pins() {
 fn its_runs_can_be_repeated_and_its_suspended_job_continues() {
     let instance = open_runs_of(VERSION);
     let folder = tempfile::tempdir().unwrap();
-    run_in(&instance, folder.path(), "run --from train@1 --name again --no-install");
+    // The run wrote its score outside the project, where a repetition cannot write.
+    let repeat = "run --from train@1 --name again --no-install -- --results results";
+    run_in(&instance, folder.path(), repeat);
     run_in(&instance, folder.path(), "cp again:model model");
     assert_eq!(read(folder.path().join("model/weights.txt")).trim(), WEIGHTS[0].1);
 
