@@ -29,6 +29,8 @@ pub struct Entry {
     pub uid: u32,
     pub gid: u32,
     pub modified: Timespec,
+    /// Whether it takes less room on its disk than its size, as a file with holes does.
+    pub is_sparse: bool,
 }
 
 /// The type of an entry.
@@ -55,7 +57,7 @@ impl Entry {
     pub fn new(path: PathBuf, kind: Kind, mode: u32) -> Self {
         let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
         let modified = Timespec { tv_sec: now.as_secs().cast_signed(), tv_nsec: 0 };
-        Self { path, kind, mode, uid: 0, gid: 0, modified }
+        Self { path, kind, mode, uid: 0, gid: 0, modified, is_sparse: false }
     }
 
     /// Describes what is on the disk at `source`. Returns `None` for a socket, pipe or device.
@@ -83,6 +85,7 @@ impl Entry {
             uid: metadata.uid(),
             gid: metadata.gid(),
             modified: Timespec { tv_sec: metadata.mtime(), tv_nsec: metadata.mtime_nsec() },
+            is_sparse: metadata.blocks().saturating_mul(512) < metadata.len(),
         }
     }
 
@@ -127,6 +130,8 @@ pub(super) struct Record {
     seconds: i64,
     #[prost(int64, tag = "12")]
     nanoseconds: i64,
+    #[prost(bool, tag = "13")]
+    is_sparse: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -160,6 +165,7 @@ impl Record {
             gid: entry.gid,
             seconds: entry.modified.tv_sec,
             nanoseconds: entry.modified.tv_nsec,
+            is_sparse: entry.is_sparse,
         }
     }
 
@@ -174,7 +180,7 @@ impl Record {
 
     /// Refuses a path that could lead out of the tree.
     pub(super) fn into_item(self) -> io::Result<Item> {
-        let Self { what, path, mode, uid, gid, seconds, nanoseconds } = self;
+        let Self { what, path, mode, uid, gid, seconds, nanoseconds, is_sparse } = self;
         let path = PathBuf::from(OsString::from_vec(path));
         if !is_plain(&path) {
             return Err(damaged());
@@ -192,6 +198,6 @@ impl Record {
             None => return Ok(Item::End),
         };
         let modified = Timespec { tv_sec: seconds, tv_nsec: nanoseconds };
-        Ok(Item::Entry(Entry { path, kind, mode, uid, gid, modified }))
+        Ok(Item::Entry(Entry { path, kind, mode, uid, gid, modified, is_sparse }))
     }
 }

@@ -203,16 +203,18 @@ impl Receiver {
         Ok(())
     }
 
-    /// Long runs of zeros become holes.
+    /// Long runs of zeros become holes, except in a node's copy of a file that has none: a program
+    /// may have written them to reserve the room.
     fn write_file(&self, path: &Path, entry: &Entry, content: &mut dyn BufRead) -> io::Result<()> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file =
             File::from(rustix::fs::openat(&self.directory, path, flags, Mode::RUSR | Mode::WUSR)?);
 
+        let allows_holes = entry.is_sparse || matches!(self.purpose, Purpose::Download(_));
         let mut offset = 0;
         let mut has_holes = false;
         for_each_piece(content, entry.size(), |piece| {
-            if piece.len() < MIN_HOLE_BYTES || *piece != ZEROS[..piece.len()] {
+            if !allows_holes || piece.len() < MIN_HOLE_BYTES || *piece != ZEROS[..piece.len()] {
                 file.write_all_at(piece, offset)?;
             } else if !std::mem::replace(&mut has_holes, true) {
                 file.set_len(entry.size())?;

@@ -3,7 +3,7 @@ mod properties;
 use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -79,6 +79,21 @@ async fn a_copy_has_the_same_files_links_modes_and_times() {
     muster_disk::remove_tree(&target).unwrap();
     muster_disk::remove_tree(from).unwrap();
     assert_eq!(fs::read_dir(to.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn a_copy_has_holes_only_if_its_original_has() {
+    let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    fs::write(from.path().join("reserved"), vec![0; 2 << 20]).unwrap();
+    File::create(from.path().join("sparse")).unwrap().set_len(2 << 20).unwrap();
+
+    let target = to.path().join("copy");
+    copy(stream_of(from.path()), &target).await.unwrap();
+
+    assert_eq!(describe(&target), describe(from.path()));
+    let has_holes = |path: PathBuf| fs::metadata(path).unwrap().blocks() * 512 < 1 << 20;
+    assert!(has_holes(target.join("sparse")));
+    assert_eq!(has_holes(target.join("reserved")), has_holes(from.path().join("reserved")));
 }
 
 #[tokio::test]

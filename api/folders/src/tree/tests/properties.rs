@@ -62,7 +62,7 @@ fn entries() -> impl Strategy<Value = Entry> {
     (select(paths.to_vec()), kind, attributes).prop_map(
         |(path, kind, (mode, id, tv_sec, tv_nsec))| {
             let modified = rustix::fs::Timespec { tv_sec, tv_nsec };
-            Entry { path: path.into(), kind, mode, uid: id, gid: id, modified }
+            Entry { path: path.into(), kind, mode, uid: id, gid: id, modified, is_sparse: false }
         },
     )
 }
