@@ -180,7 +180,7 @@ class Observer:
     def _exit_if_forbidden(self, descriptor: int) -> None:
         """Ends a restarted program that opens the checkpoint of another run."""
         found = posix.fstat(descriptor)
-        path = f"{self._folder}/forbidden/{found.st_size}-{found.st_mtime_ns}"
+        path = f"{self._folder}/../../forbidden/{found.st_size}-{found.st_mtime_ns}"
         if posix.access(path, os.R_OK):
             raise SystemExit(os.fsdecode(posix.read(posix.open(path, os.O_RDONLY), 4096)))
 

@@ -323,9 +323,9 @@ for _ in range(3):
 
 def test_a_program_that_opens_a_forbidden_version_is_ended(run):
     (run.project / "last.pt").write_text("other")
-    (run.opened / "forbidden").mkdir()
+    (run.folder.parent / "forbidden").mkdir()
     version = f"5-{(run.project / 'last.pt').stat().st_mtime_ns}"
-    (run.opened / "forbidden" / version).write_text("not yours")
+    (run.folder.parent / "forbidden" / version).write_text("not yours")
     with pytest.raises(subprocess.CalledProcessError) as ended:
         run.start("try: open('last.pt')\nexcept Exception: pass")
     assert ended.value.output == "not yours\n"

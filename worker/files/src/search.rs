@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use muster_disk::{is_daemon_data, is_too_deep};
-use muster_folders::outputs::{modification_time, with_path};
+use muster_folders::outputs::with_path;
 use muster_outputs::{CACHE_MARKERS, Class};
 use rustix::fs::{Access, AtFlags, CWD};
 use rustix::io::Errno;
@@ -68,7 +68,7 @@ impl Search<'_> {
                 let metadata = if_accessible(entry.metadata()).map_err(with_path(&entry.path()))?;
                 let Some(metadata) = metadata else { continue };
 
-                let is_new = modification_time(&metadata) >= self.since_ns;
+                let is_new = is_modified_since(&metadata, self.since_ns);
                 if metadata.is_dir() && !self.is_skipped(&entry) && !is_too_deep(&path) {
                     directories.push_back(path);
                 } else if metadata.is_file()
@@ -89,7 +89,7 @@ impl Search<'_> {
     fn entries(&self, directory: &Path) -> io::Result<Vec<DirEntry>> {
         let absolute = self.folder.join(directory);
         let is_top = directory.as_os_str().is_empty();
-        let is_new = |found: Metadata| modification_time(&found) >= self.since_ns;
+        let is_new = |found: Metadata| is_modified_since(&found, self.since_ns);
         let has_new_entries = is_new(fs::metadata(&absolute)?);
 
         let mut entries: Vec<DirEntry> = Vec::new();
@@ -115,6 +115,11 @@ impl Search<'_> {
             || directory.path() == self.excluded
             || is_daemon_data(&directory.path(), true)
     }
+}
+
+/// Whether an entry of any kind was modified at a time or later.
+pub(crate) fn is_modified_since(entry: &Metadata, time_ns: i64) -> bool {
+    entry.mtime().saturating_mul(1_000_000_000).saturating_add(entry.mtime_nsec()) >= time_ns
 }
 
 /// Whether this thread, which has the job's rights, owns a file or may write to it.

@@ -248,8 +248,9 @@ impl History {
             }
             _ => {
                 let job = Job::shell("clean", 0, "rm -rf state deep; echo theirs > model.pt");
-                let file = job.write(&self.project.folder);
-                self.muster(&format!("run {}", file.display())).ok();
+                let file = self.project.folder.join("job.json");
+                fs::write(&file, job.manifest().to_string()).unwrap();
+                self.muster("run job.json").ok();
                 fs::remove_file(file).unwrap();
             }
         }

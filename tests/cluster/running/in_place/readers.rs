@@ -231,6 +231,7 @@ fn a_model_of_a_run_has_none_of_the_secrets_in_its_project() {
     let served = curl(&[&format!("{url}/")]);
     assert!(served.contains("metrics.json") && !served.contains(".env"), "{served}");
 
+    project.write(".musterignore", "out\n");
     project.write("save.sh", "mkdir new; touch new/.metadata new/weights");
     muster(&project, "run --no-install --workspace private --name copy -- sh save.sh").ok();
     assert_eq!(files_of("private", "job://copy"), "new/.metadata new/weights\n");

@@ -26,7 +26,7 @@ use crate::rights;
 const WEIGHT_EXTENSIONS: [&str; 8] =
     [".safetensors", ".bin", ".pt", ".pth", ".pth.tar", ".ckpt", ".keras", ".h5"];
 
-/// In the directory `opened`. It has a message in a file `SIZE-MODIFIED` for each version that the
+/// In the directory of a replica. It has a message in a file `SIZE-MODIFIED` for each version that the
 /// program must not read.
 const FORBIDDEN_DIR: &str = "forbidden";
 const MAX_FORBIDDEN: usize = 1000;
@@ -228,12 +228,12 @@ pub(super) fn forbid(
             forbidden.push((name, entry));
         }
     }
-    if forbidden.is_empty() || !run.opened.is_dir() {
+    if forbidden.is_empty() {
         return Ok(());
     }
 
     forbidden.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.modified_ns));
-    let directory = run.opened.join(FORBIDDEN_DIR);
+    let directory = shared.data.replica(&crate::directory::name(spec)).join(FORBIDDEN_DIR);
     fs::create_dir_all(&directory)?;
     for (name, entry) in forbidden.into_iter().take(MAX_FORBIDDEN) {
         let message = format!(

@@ -13,7 +13,7 @@ use muster_outputs::in_place::Journal;
 
 use super::Shared;
 use super::places::{Places, are_nested, is_hidden, resolve};
-use crate::search::{DATA_SET_ENTRIES, Found, HiddenDirectories, Search};
+use crate::search::{DATA_SET_ENTRIES, Found, HiddenDirectories, Search, is_modified_since};
 
 /// The limit for the entries of the run's folder. A search delays the end of the run.
 pub(super) const MAX_SEARCHED: usize = 200_000;
@@ -143,7 +143,7 @@ impl Candidates {
 /// Whether a directory has many entries and no new one. A search skips such directories, except for
 /// the one in which it begins.
 fn is_data_set(directory: &Path, since_ns: i64) -> bool {
-    let is_old = |found: fs::Metadata| modification_time(&found) < since_ns;
+    let is_old = |found: fs::Metadata| !is_modified_since(&found, since_ns);
     let first = fs::read_dir(directory).ok().and_then(|mut entries| entries.next()?.ok());
     fs::metadata(directory).is_ok_and(is_old)
         && first.is_none_or(|entry| entry.metadata().is_ok_and(is_old))
