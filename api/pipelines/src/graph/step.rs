@@ -171,8 +171,8 @@ impl Evaluator<'_> {
 
     /// Whether another task or the DAG of `task` takes one of its output artifacts.
     fn is_used(&self, task: &Task, output: &str) -> bool {
-        let spec = self.pipeline.spec();
-        let mut dags = spec.components.values().chain(&spec.root).flat_map(|it| &it.dag);
+        let components = self.pipeline.spec().components.values();
+        let mut dags = components.chain([self.pipeline.root()]).flat_map(|it| &it.dag);
         dags.any(|dag| {
             let is_output = |producer: &str, key: &str| {
                 key == output && dag.tasks.get(producer).is_some_and(|it| std::ptr::eq(it, task))

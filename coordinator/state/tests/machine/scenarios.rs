@@ -340,9 +340,14 @@ fn a_finished_job_gives_up_its_name_when_its_time_to_live_is_over() {
 
 #[test]
 fn a_job_that_expires_while_its_ranks_stop_gives_up_its_name_after_that() {
-    let policy = RunPolicy { ttl_after_finished: Some(Millis(0)), ..RunPolicy::default() };
+    let policy = RunPolicy {
+        active_deadline: Some(Millis::from_secs(10)),
+        ttl_after_finished: Some(Millis(0)),
+        ..RunPolicy::default()
+    };
     let (mut world, job) = running(&with_policy(1, policy));
-    world.end(rank(job, 0), ExitStatus::Code(1));
+    world.advance(Millis::from_secs(10));
+    assert_eq!(world.phase(job), Some(JobPhase::Failed));
     world.advance(Millis(1));
     world.settle();
     assert!(world.state.is_earlier_run(job) && !world.state.has_live_replicas(job));

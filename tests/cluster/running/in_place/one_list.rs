@@ -431,6 +431,7 @@ fn every_run_of_a_random_history_delivers_its_own_model() {
 #[test]
 fn a_model_is_made_of_an_output_outside_the_folder() {
     let Some(project) = project_with_link() else { return };
+    fs::remove_file(project.folder.join("out")).unwrap();
     let file = fs::canonicalize(project.folder.join("../disk")).unwrap().join("model.pt");
     for weights in ["first", "second"] {
         run(&project, "", &format!("python3 save.py {weights} ../disk/model.pt"));
