@@ -179,6 +179,7 @@ nav:
   - Development:
       - repository/CONTRIBUTING.md
       - development/architecture.md
+      - development/files.md
       - development/threat-model.md
       - development/testing.md
       - development/dependencies.md
