@@ -53,7 +53,8 @@ fn main() {
     });
     let manifest = cluster.path().join("job.json");
     fs::write(&manifest, job.to_string()).expect("room for a file");
-    let mut on_muster = cluster.muster(&["run", "--rm", &manifest.to_string_lossy()]);
+    let mut on_muster =
+        cluster.muster(&["run", "--rm", "--workspace=shared", &manifest.to_string_lossy()]);
     // The job writes its checkpoints into the folder that it is submitted from.
     on_muster.current_dir(cluster.path());
 

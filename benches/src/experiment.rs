@@ -14,12 +14,12 @@ pub struct Experiment<'e> {
 }
 
 impl Experiment<'_> {
-    /// Returns the manifest.
+    /// Returns the manifest. Its trials get no copy of a folder, and their jobs are not kept.
     pub fn manifest(self) -> Value {
         json!({
             "apiVersion": "kubeflow.org/v1beta1",
             "kind": "Experiment",
-            "metadata": {"name": self.name},
+            "metadata": {"name": self.name, "annotations": {"muster.dev/workspace": "shared"}},
             "spec": {
                 "objective": {"type": "minimize", "objectiveMetricName": "loss"},
                 "algorithm": {"algorithmName": "random"},
@@ -32,6 +32,7 @@ impl Experiment<'_> {
                 }],
                 "trialTemplate": {
                     "primaryContainerName": "main",
+                    "retain": false,
                     "trialParameters": [{"name": "rate", "reference": "rate"}],
                     "trialSpec": {"apiVersion": "batch/v1", "kind": "Job", "spec": self.job_spec},
                 },

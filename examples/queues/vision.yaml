@@ -1,4 +1,4 @@
-# A job of ten minutes that needs twice its team's quota. It saves its step in this directory. See teams.yaml.
+# A job of ten minutes that needs twice its team's quota. It saves its step in its workspace. See teams.yaml.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -6,6 +6,9 @@ metadata:
   namespace: vision
 spec:
   template:
+    metadata:
+      # A container would lose the saved step together with its own files.
+      annotations: {muster.dev/environment: host}
     spec:
       restartPolicy: Never
       containers:

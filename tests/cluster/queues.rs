@@ -45,9 +45,7 @@ fn in_the_example_a_team_takes_back_what_it_lent_and_the_borrower_resumes() {
     let instance = Instance::up_with(&["--capacity", "cpu=8"]);
     let applied = instance.muster(&["apply", "-f", &example("teams")]).ok();
     assert!(!applied.stderr.contains("warning"), "{applied:?}");
-    // The job writes next to its manifest.
-    let vision = fs::read_to_string(example("vision")).expect("the example exists");
-    instance.muster(&["apply", "-f", &write(&instance, &vision)]).ok();
+    instance.muster(&["apply", "-f", &example("vision")]).ok();
     let logs = || instance.muster(&["logs", "-n", "vision", "long"]).stdout;
     until("the borrower runs", || logs().contains("step 1").then_some(()));
     let vision = queue(&instance, "vision");

@@ -133,9 +133,21 @@ fn a_manifest_leaves_the_folder_alone_unless_it_is_shared() {
     project.muster("run --workspace shared job.json").ok();
     assert_eq!(project.read("unnamed"), "1\n");
 
-    write_job("cat ../copy");
-    let refused = project.muster("run job.json");
-    assert!(refused.code == 2 && refused.stderr.contains("--workspace shared"), "{refused:#?}");
+    project.write("../sibling/rows", "");
+    for script in ["cat ../copy", "cd ../sibling"] {
+        write_job(script);
+        let refused = project.muster("run job.json");
+        assert!(refused.code == 2 && refused.stderr.contains("--workspace shared"), "{refused:#?}");
+    }
+
+    let elsewhere = Job::shell("elsewhere", 0, "true")
+        .with("/metadata/annotations/muster.dev~1submit-dir", json!("/only/on/the/nodes"));
+    project.write("job.json", &elsewhere.manifest().to_string());
+    project.muster("apply -f job.json").ok();
+    let stored = project.muster("get pytorchjob elsewhere -o json").ok().json();
+    let annotations = &stored["metadata"]["annotations"];
+    assert_eq!(annotations["muster.dev/submit-dir"], "/only/on/the/nodes");
+    assert_eq!(annotations["muster.dev/folder"], Value::Null);
 }
 
 #[test]

@@ -215,6 +215,16 @@ fn a_repetition_without_namespaces_writes_only_to_what_is_shared() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
+fn a_repetition_cannot_overwrite_the_results_in_its_tmpdir() {
+    let results = tempfile::tempdir_in("/tmp").unwrap();
+    let project = Project::new("fit.sh", "echo $MUSTER_JOB >$1/model");
+    let run = "muster run --no-install -e TMPDIR=/tmp -- sh fit.sh";
+    shell(&project, &format!("{run} {}; ! muster run --from fit", results.path().display()));
+    assert_eq!(fs::read_to_string(results.path().join("model")).unwrap(), "fit\n");
+}
+
+#[test]
 fn a_continuation_with_other_arguments_leaves_the_earlier_run_as_it_was() {
     let project = Project::new("fit.sh", "echo $(cat last.pt) $@ >next; mv next last.pt");
     let run = "muster run --no-install --restart-args=again";

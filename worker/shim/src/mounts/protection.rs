@@ -51,7 +51,7 @@ impl Protection {
         let mut writable = restrict_volumes(launch, &shares);
         writable.extend(shares);
         writable.extend(SYSTEM_DIRS.into_iter().chain(ALWAYS_VISIBLE).map(PathBuf::from));
-        writable.extend(caches(launch));
+        writable.extend(caches(launch, scratch));
         writable.extend(crate::kernels::cache_of(directory));
 
         let copies = launch.spec.submit_dir.as_deref().and_then(|copy| Path::new(copy).parent());
@@ -152,8 +152,9 @@ fn restrict_volumes(launch: &mut Launch, shares: &[PathBuf]) -> Vec<PathBuf> {
     writable
 }
 
-/// Returns the caches of the job's libraries, except those that contain its home or its project.
-fn caches(launch: &Launch) -> Vec<PathBuf> {
+/// Returns the caches of the job's libraries, except those that contain its home, its project or a
+/// temporary path that it names.
+fn caches(launch: &Launch, scratch: &Scratch) -> Vec<PathBuf> {
     let node = &launch.node;
     let pod = &launch.spec.role.pod;
     let mut variables = [&node.portable, &node.host, &node.inherited].map(Vec::as_slice).concat();
@@ -174,6 +175,10 @@ fn caches(launch: &Launch) -> Vec<PathBuf> {
 
     let kept = [home, pod.options().original_folder().map(Path::new)];
     caches.retain(|it| it.is_absolute() && !kept.iter().flatten().any(|kept| kept.starts_with(it)));
+    // Slurm sets `TMPDIR=/tmp`, which must not expose the results in `/tmp/out`.
+    caches.retain(|cache| {
+        scratch.visible.iter().all(|named| named.parent() != Some(cache.as_path()))
+    });
     for cache in &caches {
         // The program could not create it. If this fails, it has no such cache.
         let _ = fs::create_dir(cache);

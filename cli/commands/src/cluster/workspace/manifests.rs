@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use muster_client::{Client, JobPhases as _};
-use muster_host::paths::names_file_in;
+use muster_host::paths::{names_file_in, without_parent_steps};
 use muster_kinds::{Resource, parse_documents};
 use muster_model::annotations::{FOLDER, Folder, JobOptions, PACKAGES, WORKSPACE, Workspace};
 use muster_model::{MetaField, ObjectMeta};
@@ -138,6 +138,10 @@ impl<'a> Submission<'a> {
         let directory: PathBuf = directory.components().collect();
         let names_file = all.iter().any(|it| names_any(it, &|text| has_file(&directory, text)));
         let is_chosen = request.chosen().is_some() || !request.share.is_empty();
+        // Only the nodes have this directory, so nothing can be copied.
+        if !is_chosen && options.submit_dir.is_some() && !directory.is_dir() {
+            return Ok(None);
+        }
         // A service has no results, and follows the edits of its code when it restarts.
         let is_plain_service = document["kind"] == "InferenceService" && !is_chosen;
         if is_plain_service && (!names_file || options.submit_dir.is_some()) {
@@ -269,7 +273,7 @@ fn has_file(directory: &Path, text: &str) -> bool {
 }
 
 /// Whether documents name a file, a folder or a module of a directory. Fails if they name a file
-/// outside it, which a snapshot would lack.
+/// or a folder outside it, which a snapshot would lack.
 fn names_entry(
     documents: &[Value],
     directory: &Path,
@@ -281,10 +285,12 @@ fn names_entry(
     }
     let mut is_named = false;
     for word in texts.iter().flat_map(|text| words_of(text)).filter(|it| !it.starts_with('/')) {
-        if word.starts_with("../") && directory.join(word).is_file() {
+        let path = without_parent_steps(&directory.join(word));
+        let is_beside = !path.starts_with(directory) && !directory.starts_with(&path);
+        if word.starts_with("../") && is_beside && path.exists() {
             return Err(Failure::usage(printable(&format!(
                 "{} names {word}, but runs in a copy of only {}; add `--workspace shared` to run \
-                 it in that directory itself, or move it to a directory that has all its files",
+                 it in that directory itself, or `--workspace private` if it does not need yours",
                 manifest.name,
                 directory.display()
             ))));
