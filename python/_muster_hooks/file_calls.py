@@ -156,6 +156,11 @@ def _wrap_functions(observer: Observer, frozen: Iterable[dict[Any, Any]]) -> Non
     def renamed(result: None, src: Any, dst: Any, dst_dir_fd: Any = None, **others: Any) -> None:
         observer.note_rename(_path_from(dst_dir_fd, dst))
 
+    def touched(result: None, path: Any, times: Any = None, **others: Any) -> None:
+        # With `ns`, a copy gets the earlier time of its original.
+        if "ns" not in others:
+            observer.note_touch(_path_from(others.get("dir_fd"), path))
+
     def moved(*arguments: Any, **keywords: Any) -> None:
         observer.note_new_directory()
 
@@ -163,6 +168,7 @@ def _wrap_functions(observer: Observer, frozen: Iterable[dict[Any, Any]]) -> Non
         os.open: opened,
         os.rename: renamed,
         os.replace: renamed,
+        os.utime: touched,
         os.chdir: moved,
         os.fchdir: moved,
     }

@@ -130,6 +130,16 @@ class Observer:
             if path and os.path.isfile(path):
                 self.note_close(path)
 
+    def note_touch(self, touched: str) -> None:
+        """Notes that a later time no longer shows that another program has written a file."""
+        if self._closings and not self._is_full:
+            self._note_reopening(os.path.realpath(touched))
+
+    def _note_reopening(self, path: str) -> None:
+        if path in self._closings and path not in self._reopened:
+            self._reopened.add(path)
+            self._append("reopen", "", path)
+
     def note_new_directory(self) -> None:
         self._directory = None
         self.ignored_reads.clear()
@@ -303,9 +313,8 @@ class Observer:
             self._append(kind, str(now), path, is_outside)
             if kind == "write" and len(self._closings) < MAX_CLOSINGS:
                 self._closings.add(path)
-        elif path in self._closings and path not in self._reopened:
-            self._reopened.add(path)
-            self._append("reopen", "", path)
+        else:
+            self._note_reopening(path)
         is_wanted = kind == "write" and path in self._closings and path not in self._reopened
         return path if is_wanted else None
 

@@ -321,6 +321,17 @@ for _ in range(3):
     assert set(run.closings) == {("close", "renamed.tmp"), ("close", "often"), ("reopen", "often")}
 
 
+def test_a_file_that_is_touched_may_change_again_but_a_copy_may_not(run):
+    program = """
+import pathlib, shutil
+open("touched", "w").write("a")
+shutil.copy2("touched", "copied")
+pathlib.Path("touched").touch()
+"""
+    run.start(program)
+    assert set(run.closings) == {("close", "touched"), ("reopen", "touched"), ("close", "copied")}
+
+
 def test_a_program_that_opens_a_forbidden_version_is_ended(run):
     (run.project / "last.pt").write_text("other")
     (run.folder.parent / "forbidden").mkdir()

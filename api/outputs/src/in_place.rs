@@ -445,7 +445,7 @@ pub struct Unwritten {
 /// What a reader is told about the files that it gets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Doubt {
-    #[error("may have been written by another run that was in the folder at the same time")]
+    #[error("may have been written by another run or program while this run was active")]
     UnknownWriter,
     #[error("has files that were written after the run had ended")]
     LaterFiles,

@@ -186,12 +186,18 @@ impl Ledger {
     ) -> io::Result<()> {
         let _updating = UPDATING.lock();
         let mut ledger = Self::read(data, &run.places.folder)?;
+        // A run whose copies are tried again is added after others that have ended since.
+        let is_late = ended_ns < ledger.last_end_ns;
         ledger.last_end_ns = ledger.last_end_ns.max(ended_ns);
         if !outputs.is_empty() {
             ledger.not_kept = Some((run.job.clone(), run.name.clone(), not_kept));
         }
         let is_file = |it: &&Output| it.files.is_none() && it.link.is_none();
         for output in outputs.iter().filter(is_file).filter(|it| it.writer.is_own()) {
+            let known = ledger.entries.get(Path::new(&output.path));
+            if is_late && known.is_some_and(|known| known.modified_ns > ended_ns) {
+                continue;
+            }
             let Output { size, modified_ns, writer, .. } = *output;
             let entry = Entry {
                 job: run.job.clone(),

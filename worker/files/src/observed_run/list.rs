@@ -192,9 +192,11 @@ impl<'a> List<'a> {
         }
         let is_runs = |found: fs::Metadata| {
             let time = modification_time(&found);
-            // Another version can have the same size and time, but no program can set this one.
+            // Another version can have the same size and time, so a copy is preferred after any
+            // change. Without one, `chmod` or a new hard link must not make the file lost.
             let is_untouched =
-                self.record.last_change_ns.is_none_or(|it| status_time(&found) <= it);
+                self.record.last_change_ns.is_none_or(|it| status_time(&found) <= it)
+                    || !self.has_copy(output);
             let is_listed =
                 found.len() == output.size && time == output.modified_ns && is_untouched;
             // Another replica may have written it later, unless a listing has refused this version.

@@ -34,6 +34,10 @@ const MAX_RECORDED: usize = 200_000;
 
 /// Other replicas are not observed, and may write the same file this much later.
 const MAX_LAG_OF_RANKS_NS: i64 = 10_000_000_000;
+/// The extensions of files that a Python program writes only in ways that its observer sees. The
+/// run's own native code or child process may have changed any other file, such as a database.
+const OBSERVED_FORMATS: [&str; 11] =
+    ["bin", "ckpt", "joblib", "keras", "npy", "npz", "pickle", "pkl", "pt", "pth", "safetensors"];
 
 /// The list of a run's outputs. Its `is_kept` says which of them are to be copied, and its
 /// names are [encoded](encode).
@@ -221,8 +225,9 @@ fn find(
     run.access(|| {
         for path in &candidates.links {
             if let Some(link) = link_at(places, path, &outputs) {
-                // An earlier generation may have had a directory there.
-                outputs.retain(|name, _| !Path::new(name).starts_with(&link.path));
+                // An earlier generation may have had a directory there. `0` follows `/`.
+                let below = format!("{}/", link.path)..format!("{}0", link.path);
+                outputs.extract_if(below, |_, _| true).for_each(drop);
                 outputs.insert(link.path.clone(), link);
             }
         }
@@ -318,7 +323,9 @@ impl Attribution<'_> {
         let mut writer = self.journal.attribute(&file, lifetime, self.rivals, is_in_ledger)?;
         let size = metadata.len();
         if writer == Writer::Observed && self.is_overwritten(path, size, modified_ns) {
-            writer = Writer::Contested;
+            let is_foreign =
+                OBSERVED_FORMATS.iter().any(|it| path.extension() == Some(it.as_ref()));
+            writer = if is_foreign { Writer::Contested } else { Writer::Unknown };
         }
         Some(Output {
             path: name,
