@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
 
 use muster_tests::until;
 use serde_json::Value;
@@ -99,6 +100,47 @@ fn a_file_that_is_overwritten_by_hand_is_not_taken_for_the_runs() {
     assert!(wrote(&project, "after").contains(&"out/best.pt onlyCopy".to_owned()));
     muster(&project, "cp after:out ../after").ok();
     assert_eq!(read(&project, "../after/best.pt").unwrap(), "after 1");
+}
+
+#[test]
+fn a_file_that_the_runs_own_child_changes_is_delivered() {
+    let Some(project) = project_with_link() else { return };
+    let script = "import os, pathlib
+open('model.pt', 'w').write('weights')
+open('report.txt', 'w').write('draft')
+closed = os.path.getmtime('report.txt')
+while os.path.getmtime('report.txt') == closed:
+    os.system('printf final > report.txt')
+pathlib.Path('model.pt').touch()";
+    project.write("fit.py", script);
+    run(&project, "", "python3 fit.py");
+    assert_eq!(wrote(&project, "fit").iter().filter(|it| it.ends_with(" kept")).count(), 2);
+    assert_eq!(fetch(&project, "fit@1:report.txt").unwrap(), "final");
+    assert_eq!(fetch(&project, "fit@1:model.pt").unwrap(), "weights");
+}
+
+#[test]
+fn an_output_without_a_copy_is_not_lost_by_a_change_of_its_mode() {
+    let project = Project::new("fit.sh", "truncate -s 5G large.pt");
+    run(&project, "", "sh fit.sh");
+    assert_eq!(wrote(&project, "fit"), ["large.pt onlyFolder"]);
+    let file = project.folder.join("large.pt");
+    fs::set_permissions(file, fs::Permissions::from_mode(0o400)).unwrap();
+    assert_eq!(wrote(&project, "fit"), ["large.pt onlyFolder"]);
+}
+
+#[test]
+fn a_restarted_run_may_evaluate_the_model_of_an_earlier_one() {
+    let Some(project) = project_with_link() else { return };
+    let script = "import os, sys
+model = sys.argv[1] + '.pt'
+is_restart = os.path.exists(model)
+open(model, 'w').write(sys.argv[1])
+if sys.argv[1] == 'second' and not is_restart: os.kill(os.getpid(), 9)
+print('compares with', open('baseline.pt').read())";
+    project.write("fit.py", script);
+    run(&project, "", "python3 fit.py baseline");
+    assert!(run(&project, "", "python3 fit.py second").contains("compares with baseline"));
 }
 
 #[test]

@@ -26,8 +26,8 @@ use crate::rights;
 const WEIGHT_EXTENSIONS: [&str; 8] =
     [".safetensors", ".bin", ".pt", ".pth", ".pth.tar", ".ckpt", ".keras", ".h5"];
 
-/// In the directory of a replica. It has a message in a file `SIZE-MODIFIED` for each version that the
-/// program must not read.
+/// In the directory of a replica. It has a message in a file `SIZE-MODIFIED` for each version that
+/// the program must not read.
 const FORBIDDEN_DIR: &str = "forbidden";
 const MAX_FORBIDDEN: usize = 1000;
 /// A record with this many inputs may lack some.
@@ -187,10 +187,11 @@ pub(super) fn loaded_from(
     (inputs.len() < MAX_KNOWN_INPUTS).then(|| directories.collect())
 }
 
-/// Tells the observer of a later generation or a continuation which weights of other runs it must not read.
+/// Tells the observer of a restart or a continuation which weights of other runs it must not read.
 ///
 /// Those are the files that have replaced the run's own, and the checkpoints of other runs of the
 /// same program, unless its command names them or its first generation has read their directory.
+/// A run that has saved weights, and repeats its first command, may also read older ones.
 /// Blocks, and runs with the job's rights.
 pub(super) fn forbid(
     shared: &Shared,
@@ -205,9 +206,14 @@ pub(super) fn forbid(
     let own = BTreeSet::from_iter(record.outputs.iter().map(|output| decode(&output.path)));
 
     let mut words = &spec.role.pod.main_container().args[..];
+    let mut has_other_command = false;
     if let Ok(Some(added)) = spec.role.pod.options().restart_arguments() {
         words = words.strip_suffix(added.words.as_slice()).unwrap_or(words);
+        has_other_command = !added.words.is_empty();
     }
+    // Without the restart, it would have read them too, as when it ends by evaluating a baseline.
+    let may_read_older = !has_other_command && record.outputs.iter().any(holds_weights);
+    let allowed_until_ns = if may_read_older { record.started_ns } else { None };
     let words = spec.role.pod.main_container().command.iter().chain(words);
     let named = BTreeSet::from_iter(words.map(|word| resolve(&folder.join(value_of(word)))));
 
@@ -220,7 +226,10 @@ pub(super) fn forbid(
             Some(since) => {
                 entry.name != run.name && entry.modified_ns / 1_000_000 > since.0.cast_signed()
             }
-            None => record.loaded_from.as_ref().is_some_and(|loaded| !loaded.contains(&directory)),
+            None => {
+                record.loaded_from.as_ref().is_some_and(|loaded| !loaded.contains(&directory))
+                    && allowed_until_ns.is_none_or(|until| entry.modified_ns > until)
+            }
         };
         let is_same_program = entry.program.is_some() && entry.program == run.program;
         let is_checkpoint = is_same_program && is_unexpected && !named.contains(&file);
