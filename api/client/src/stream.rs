@@ -25,10 +25,11 @@ pub type ListStream = ServerStream<api::ListReply>;
 pub type LogStream = ServerStream<api::LogChunk>;
 /// The output of a program in a replica. The program keeps running if the stream breaks.
 pub type ExecStream = ServerStream<api::ExecOutput>;
-/// The chunks of a tar archive. If the stream breaks, the download must start over.
+/// The chunks of a tree, or of another answer about files. If the stream breaks, the download must
+/// start over.
 pub type FilesStream = ServerStream<api::FilesPiece>;
 
-/// A tar archive of what an address names.
+/// The chunks of the tree that an address names.
 pub type AddressStream = ServerStream<api::AddressPiece>;
 
 /// The points of a job's curves.

@@ -45,7 +45,7 @@ pub fn walk_inside(directory: &Path) -> Walk {
 }
 
 /// Like [`walk`], but it opens each directory from its parent, so that no program can lead it out
-/// of `directory`. A directory that vanishes before it is entered is an error.
+/// of `directory`. An entry that vanishes is an error, because it may only have been renamed.
 ///
 /// The path of an entry leads through the descriptor of its parent. It is valid until the next
 /// entry is taken, and only its last component can have become a link.
@@ -129,7 +129,12 @@ impl Walk {
     fn take_step(&mut self, step: Step) -> io::Result<Option<WalkEntry>> {
         match step {
             Step::Visit { path, relative } => {
-                let metadata = if relative.as_os_str().is_empty() {
+                let metadata = if self.parent.is_some() {
+                    Some(
+                        fs::symlink_metadata(&path)
+                            .map_err(|error| unreadable(&relative, error))?,
+                    )
+                } else if relative.as_os_str().is_empty() {
                     Some(fs::symlink_metadata(&path).map_err(|error| unreadable(&path, error))?)
                 } else {
                     metadata_optional(&path)?

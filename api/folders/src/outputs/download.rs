@@ -96,7 +96,7 @@ impl Download {
         }
 
         // A single file is not staged if it is already there, or has not arrived.
-        if staging.top().symlink_metadata().is_ok() {
+        if !staging.is_empty()? {
             let links = if listing.path.is_none() { Links::FollowOwn } else { Links::Refuse };
             staging.merge_with(links)?;
         }

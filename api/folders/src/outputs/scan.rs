@@ -12,6 +12,7 @@ use muster_outputs::{Class, DELETIONS_DIR, Deletion};
 
 use super::{join, with_path};
 use crate::list::List;
+use crate::tree::Missed;
 use crate::unpacked::Unpacked;
 
 /// The job can write to the logs of its deletions.
@@ -62,12 +63,29 @@ pub struct Scan<'a> {
     pub is_wanted: fn(Class) -> bool,
 }
 
+/// What a search does about an entry that is gone by the time it is examined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Vanished {
+    /// It leaves the entry out, because a running program may delete its files at any time.
+    Skip,
+    /// It fails, because the reader expects the whole directory.
+    Fail,
+}
+
 impl Scan<'_> {
     /// Visits each directory before its entries, and the deleted paths last.
     ///
     /// # Errors
     /// If a directory cannot be read, or `visit` fails.
     pub fn run(&self, visit: &mut dyn FnMut(Found) -> io::Result<()>) -> io::Result<()> {
+        self.run_with(Vanished::Skip, visit)
+    }
+
+    pub(super) fn run_with(
+        &self,
+        vanished: Vanished,
+        visit: &mut dyn FnMut(Found) -> io::Result<()>,
+    ) -> io::Result<()> {
         let CopyRecords { name, sent, verified, history, .. } = self.records;
         let copy = self.root.join(name);
         let unpacked = sent.as_ref().map(|list| Unpacked::new(list, &copy, *verified));
@@ -79,8 +97,10 @@ impl Scan<'_> {
         let mut pending = vec![(self.top.to_owned(), Class::Ordinary)];
         while let Some((path, outer)) = pending.pop() {
             let absolute = join(self.root, &path);
-            // A running program may delete its files at any time.
             let Some(metadata) = if_exists(&absolute, fs::symlink_metadata(&absolute))? else {
+                if vanished == Vanished::Fail {
+                    return Err(with_path(&absolute)(io::Error::other(Missed::Deleted)));
+                }
                 continue;
             };
 

@@ -61,7 +61,10 @@ pub fn answer_for_run(
         Some(source) => workspace.select_source(source)?,
         None => workspace.select(path.as_deref())?,
     };
-    let selection = selection.with_files_in_place(run.in_place);
+    let mut selection = selection.with_files_in_place(run.in_place);
+    if operation == Operation::ReadAll {
+        selection = selection.require_all();
+    }
 
     let files = question.files.into_iter().map(|file| selection.open(&decode_location(file)?));
     match operation {

@@ -172,6 +172,21 @@ async fn a_name_that_is_not_utf8_arrives_unchanged() {
     assert_eq!(fs::read(other.path().join(name)).unwrap(), b"weights");
 }
 
+#[tokio::test]
+async fn a_download_fails_if_another_takes_its_hidden_directory_for_abandoned() {
+    let node = Local::new("a", &[("model", b"weights")]);
+    let to = tempfile::tempdir().unwrap();
+    let destination = to.path().to_owned();
+    let on_bytes = Arc::new(move |_: usize| {
+        let hidden = fs::read_dir(&destination).unwrap().next().unwrap().unwrap().path();
+        fs::rename(&hidden, hidden.with_extension("old")).unwrap();
+    });
+
+    let download = Download { on_bytes, ..download(to.path()) };
+    let error = download.run(job(&[&node]).list().await).await.unwrap_err().to_string();
+    assert!(error.contains("was deleted during the copy"), "{error}");
+}
+
 /// A node whose run has lost a file.
 struct WithLoss(Arc<Local>);
 

@@ -11,7 +11,7 @@ use muster_outputs::versions::{Kind, is_plain};
 use muster_outputs::{Area, Class, Location, PARENT_FOLDER, TMP_FOLDER};
 use rustix::fs::{Mode, OFlags};
 
-use super::scan::{CopyRecords, Found, Scan};
+use super::scan::{CopyRecords, Found, Scan, Vanished};
 use super::{join, with_path};
 use crate::{EntryKind, tree};
 
@@ -38,6 +38,8 @@ pub struct Selection<'w> {
     path: Option<SelectedPath>,
     /// See [`super::RunFiles::in_place`].
     in_place: BTreeMap<PathBuf, PathBuf>,
+    /// The rule for the entries below `path`.
+    vanished: Vanished,
 }
 
 #[derive(Debug)]
@@ -97,7 +99,7 @@ impl Workspace {
     }
 
     fn selection(&self, path: Option<SelectedPath>) -> Selection<'_> {
-        Selection { workspace: self, path, in_place: BTreeMap::new() }
+        Selection { workspace: self, path, in_place: BTreeMap::new(), vanished: Vanished::Skip }
     }
 
     /// Removes a file, a link or a directory that the node keeps for the job, if it has it.
@@ -205,6 +207,11 @@ impl Selection<'_> {
         Self { in_place, ..self }
     }
 
+    /// Makes [`Self::scan`] fail if an entry below the selected path vanishes meanwhile.
+    pub(super) fn require_all(self) -> Self {
+        Self { vanished: Vanished::Fail, ..self }
+    }
+
     /// Whether the node has the path that was selected.
     pub fn is_found(&self) -> bool {
         self.path.as_ref().is_none_or(|path| path.is_found)
@@ -251,7 +258,7 @@ impl Selection<'_> {
         // The copy is not one of the things that were written next to it.
         let hides_copy = top.as_os_str().is_empty() && !records.name.as_os_str().is_empty();
         let scan = Scan { root, top: &top, records, is_wanted: Class::is_output };
-        scan.run(&mut |found| {
+        scan.run_with(self.vanished, &mut |found| {
             let is_hidden = hides_copy && found.path.starts_with(&records.name);
             if is_hidden || (!selected.is_found && found.version.kind != Kind::Deleted) {
                 return Ok(());

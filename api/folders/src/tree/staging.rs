@@ -115,8 +115,11 @@ impl Staging {
             Durability::Synced => rustix::fs::syncfs(directory).map_err(io::Error::from),
             Durability::Buffered => Ok(()),
         };
-        let rename =
-            || sync().and_then(|()| Ok(rustix::fs::renameat(directory, TOP, CWD, destination)?));
+        let rename = || -> io::Result<()> {
+            sync()?;
+            self.require_directory()?;
+            Ok(rustix::fs::renameat(directory, TOP, CWD, destination)?)
+        };
         // Only a directory can be the top of a copy.
         open_directory(directory, Path::new(TOP)).map_err(with_path(destination))?;
         self.receiver.seal(rename).and_then(|()| sync()).map_err(with_path(destination))?;
@@ -132,12 +135,28 @@ impl Staging {
     }
 
     pub(crate) fn merge_with(self, links: Links) -> io::Result<Summary> {
-        if muster_disk::metadata_optional(&self.top())?.is_none() {
+        if self.is_empty()? {
             return Err(io::Error::other("the source is neither a file nor a directory"));
         }
         self.receiver.seal(|| Ok(()))?;
         destination::merge_into(links, &self.top(), &self.receiver.destination)?;
         Ok(self.receiver.state().summary.clone())
+    }
+
+    /// Returns whether no entry has been received. Fails if they have been deleted.
+    pub(crate) fn is_empty(&self) -> io::Result<bool> {
+        let top = muster_disk::metadata_optional(&self.top())?;
+        self.require_directory()?;
+        Ok(top.is_none())
+    }
+
+    /// Fails if the hidden directory is gone, as after [`remove_if_abandoned`] on another machine.
+    fn require_directory(&self) -> io::Result<()> {
+        if muster_disk::metadata_optional(&self.path)?.is_some() {
+            return Ok(());
+        }
+        let path = self.path.display();
+        Err(io::Error::other(format!("{path} was deleted during the copy; try again")))
     }
 }
 

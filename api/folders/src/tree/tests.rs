@@ -14,6 +14,7 @@ use tokio_stream::StreamExt as _;
 
 use super::chunks::CHUNK_BYTES;
 use super::*;
+use crate::outputs::{Workspace, answer, read_all};
 
 fn stream_of(directory: &Path) -> Chunks {
     let directory = File::open(directory).unwrap();
@@ -219,6 +220,53 @@ fn a_directory_is_not_sent_while_a_file_in_it_grows() {
     let output = Meddling { change: Some(|| file.set_len(1_500_000).unwrap()), bytes: Vec::new() };
     let sent = Writer::with(output, |writer| writer.write(File::open(&directory)?.as_fd()));
     assert_eq!(sent.unwrap_err().to_string(), "log: it changed while it was copied");
+}
+
+/// Renames both files of a directory while `send` reads the first, and returns the error.
+fn error_after_renaming(send: impl FnOnce(&Path, &mut dyn Write) -> io::Result<()>) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let paths = ["a.tmp", "b.tmp"].map(|name| directory.path().join(name));
+    for path in &paths {
+        large_file(path);
+    }
+    let rename = || {
+        for path in &paths {
+            fs::rename(path, path.with_extension("pt")).unwrap();
+        }
+    };
+    let mut output = Meddling { change: Some(rename), bytes: Vec::new() };
+    send(directory.path(), &mut output).unwrap_err().to_string()
+}
+
+#[test]
+fn a_directory_is_not_sent_without_a_file_that_is_renamed_meanwhile() {
+    let error = error_after_renaming(|directory, output| {
+        Writer::with(output, |writer| writer.write(File::open(directory)?.as_fd()))
+    });
+    assert!(error.contains(".tmp: No such file"), "{error}");
+
+    let error = error_after_renaming(|directory, mut output| {
+        let workspace = Workspace { folder: directory.to_owned(), copy: None, tmp: None };
+        answer(&workspace, read_all(Path::new(".")), &mut output)
+    });
+    assert!(error.ends_with("b.tmp: it was deleted before it was copied"), "{error}");
+}
+
+#[tokio::test]
+async fn a_copy_whose_hidden_directory_is_being_deleted_is_not_moved_into_place() {
+    let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    fs::write(from.path().join("model"), "weights").unwrap();
+    let target = to.path().join("copy");
+    let staging = Staging::new(&target, Overlap::Last).unwrap();
+    let staging = staging.receive(stream_of(from.path())).await.unwrap();
+
+    let discarded = to.path().join("discarded");
+    fs::rename(staging.top().parent().unwrap(), &discarded).unwrap();
+    fs::remove_file(discarded.join("data/model")).unwrap();
+
+    let error = staging.commit(Durability::Buffered).unwrap_err().to_string();
+    assert!(error.contains("was deleted during the copy"), "{error}");
+    assert!(!target.exists());
 }
 
 #[tokio::test]
