@@ -2,9 +2,10 @@
 //! receiving side.
 
 use std::fs::{self, File};
-use std::io::{Cursor, Read, Seek as _, SeekFrom, Write as _};
+use std::io::{self, Cursor, Read, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread;
 
 use muster_blobs::{Digest, Hasher};
 use muster_proto::v1 as wire;
@@ -144,8 +145,7 @@ impl PartReceiver {
         };
 
         current.remaining = remaining;
-        current.hasher.update(&message.data);
-        current.file.write_all(&message.data).map_err(Error::io(&current.path))?;
+        current.append(&message.data).map_err(Error::io(&current.path))?;
         if remaining > 0 {
             return Ok(None);
         }
@@ -159,6 +159,21 @@ impl PartReceiver {
         self.store.put(&complete.path, &complete.file, complete.digest)?;
         complete.is_stored = true;
         Ok(Some(complete.digest))
+    }
+}
+
+impl IncompletePart {
+    /// Hashes and writes bytes. Both take about as long, so two threads share a large message.
+    fn append(&mut self, data: &[u8]) -> io::Result<()> {
+        let Self { hasher, file, .. } = self;
+        if data.len() < MAX_MESSAGE_BYTES {
+            hasher.update(data);
+            return file.write_all(data);
+        }
+        thread::scope(|scope| {
+            scope.spawn(|| hasher.update(data));
+            file.write_all(data)
+        })
     }
 }
 

@@ -12,6 +12,7 @@ use super::chunks::{ByteStream, CHUNK_BYTES, ChunkReader, produce, read_stream};
 use super::entry::{Entry, Kind};
 use super::incomplete;
 use super::receive::Receiver;
+use super::write::for_each_piece;
 use crate::outputs::join;
 
 const BLOCK_BYTES: usize = 512;
@@ -81,7 +82,7 @@ pub fn for_browser(tree: ByteStream, top: PathBuf) -> (ByteStream, oneshot::Rece
                     if entry.path.is_empty() && matches!(entry.kind, Kind::File { .. }) {
                         // The caller may not need the size.
                         let _ = sender.take().map(|sender| sender.send(entry.size()));
-                        return io::copy(content, output).map(drop);
+                        return for_each_piece(content, entry.size(), |it| output.write_all(it));
                     }
                     archive = Some(Archive::new(output, top.clone()));
                 }

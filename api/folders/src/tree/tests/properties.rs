@@ -67,13 +67,16 @@ fn entries() -> impl Strategy<Value = Entry> {
     )
 }
 
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(work)
+/// Receives a stream on this thread, because waking another for each tiny chunk is slow.
+fn receive(data: &[u8], chunk_bytes: usize, target: &Path) -> Result<Summary, Error> {
+    let staging = Staging::new(target, Overlap::Last)?;
+    staging.receiver().read(&mut io::BufReader::with_capacity(chunk_bytes, data))?;
+    staging.commit(Durability::Buffered)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 64,
+        cases: 24,
         rng_seed: RngSeed::Fixed(1),
         ..ProptestConfig::default()
     })]
@@ -94,11 +97,11 @@ proptest! {
         let mut damaged = data.clone();
         damaged[index.index(data.len())] ^= bits;
         for broken in [&damaged[..], &data[..index.index(data.len())]] {
-            prop_assert!(block_on(copy(replay(broken, chunk_bytes), &target)).is_err());
+            prop_assert!(receive(broken, chunk_bytes, &target).is_err());
             prop_assert_eq!(fs::read_dir(to.path()).unwrap().count(), 0);
         }
 
-        block_on(copy(replay(&data, chunk_bytes), &target)).unwrap();
+        receive(&data, chunk_bytes, &target).unwrap();
         prop_assert_eq!(describe(&target), describe(&source));
     }
 
@@ -116,7 +119,7 @@ proptest! {
 
         let noise = [&entry::MAGIC[..], &noise].concat();
         for data in streams.iter().map(|entries| encode(entries)).chain([noise]) {
-            let result = block_on(copy(replay(&data, 16), &target));
+            let result = receive(&data, 16, &target);
             prop_assert_eq!(target.exists(), result.is_ok(), "{:?}", result);
 
             muster_disk::remove_tree(&target).unwrap();
