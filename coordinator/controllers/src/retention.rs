@@ -22,8 +22,6 @@ const RECENT_JOBS: usize = 1000;
 const MAX_BATCH: usize = 100;
 /// The least time between two passes, unless the first has left work. A pass scans all jobs.
 pub(crate) const PASS_INTERVAL: Millis = Millis(5_000);
-/// For this long, an expired job stays outside the archive, where the leader would not find it.
-const EXPIRY_GRACE: Millis = Millis(7 * 86_400_000);
 
 /// The result of a pass.
 #[derive(Debug, Default)]
@@ -74,7 +72,7 @@ pub(crate) fn pass(state: &State, now: Timestamp) -> Pass {
     let Expired { targets, next_expiry, .. } = Expired::current(state, now);
     let targets: Vec<Owned> = targets.into_iter().take(MAX_BATCH).collect();
     let command = if targets.is_empty() {
-        jobs_to_archive(state, now).map(Body::ArchiveJobs)
+        jobs_to_archive(state).map(Body::ArchiveJobs)
     } else {
         Some(Body::Expire(Expire { targets, unchanged_since: state.applied() }))
     };
@@ -237,8 +235,8 @@ fn recently_ended(state: &State) -> impl Iterator<Item = (JobId, Timestamp)> {
 }
 
 /// Returns a full batch of the oldest jobs. The jobs of an unfinished owner stay, because its
-/// controller keeps reading them.
-fn jobs_to_archive(state: &State, now: Timestamp) -> Option<Vec<JobId>> {
+/// controller keeps reading them. So do expired jobs, because [`expiries`] would not find them.
+fn jobs_to_archive(state: &State) -> Option<Vec<JobId>> {
     let is_unfinished = |owner: &Uid| {
         let key = state.object_by_uid(owner);
         key.is_some_and(|key| {
@@ -252,7 +250,7 @@ fn jobs_to_archive(state: &State, now: Timestamp) -> Option<Vec<JobId>> {
     let mut unfinished: BTreeMap<&Uid, bool> = BTreeMap::new();
     let mut ended = Vec::new();
     for (id, at) in recently_ended(state) {
-        if state.expired_at(id).is_some_and(|expired| now < expired.plus(EXPIRY_GRACE)) {
+        if state.expired_at(id).is_some() {
             continue;
         }
         let mut owners = state.owners_of(&Owned::Job(id)).iter();

@@ -88,6 +88,28 @@ fn the_oldest_jobs_are_archived_and_still_belong_to_their_run() {
 }
 
 #[test]
+#[ignore = "long: creates over a thousand jobs"]
+fn the_period_for_outputs_finds_an_expired_job_among_archived_ones() {
+    let (mut member, mut node, template) = with_finished_run();
+    member.has_last_copies = true;
+    submit(&mut member, &template, "brief", Some(Millis(DAY)));
+    node.finish(&mut member, echo);
+    wait_days(&mut member, 30);
+    member.command(Body::Tick);
+    for number in 0..1_150 {
+        submit(&mut member, &template, &format!("job-{number}"), None);
+    }
+    node.finish(&mut member, echo);
+    wait_days(&mut member, 1);
+    assert_eq!((member.state.tables().archive.len(), member.state.job_count()), (100, 1_153));
+
+    member.apply(&Retention::key(), &json!({"outputs": "20d"}));
+    wait_days(&mut member, 1);
+    assert_eq!(member.state.job_by_uid(&Uid("brief".into())), None);
+    assert_eq!(member.state.job_count(), 1_152);
+}
+
+#[test]
 fn what_holds_last_copies_expires_only_by_the_period_for_outputs() {
     let (mut member, mut node, template) = with_finished_run();
     member.has_last_copies = true;
