@@ -254,3 +254,31 @@ fn a_repeated_upload_sends_only_the_files_that_differ() {
     assert_eq!(listing(&copy_of(&instance, "sleeper").join("source")), listing(&source));
     assert_eq!([upload(&changed), upload(&changed)], [1, 0]);
 }
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn agents_without_tls_merge_their_copies_before_a_restart() {
+    let instance = Instance::up();
+    let mut second = Instance::new();
+    second.servers = Some(instance.server());
+    second.token = Some(instance.data().join("token"));
+    second.flags = vec!["--node-name=second".into()];
+    second.start(Role::Agent);
+    until("both agents are connected", || (instance.sessions()? == 2).then_some(()));
+    until("both nodes are registered", || {
+        (instance.muster(&["nodes", "-o", "name"]).stdout.lines().count() == 2).then_some(())
+    });
+
+    let folder = instance.data().join("project");
+    write(&folder, "README", "");
+    let script = "if [ -e metrics-$RANK ]; then echo sees $(cat metrics-*) on $MUSTER_NODE
+        else echo $RANK >metrics-$RANK; echo has saved; fi; sleep 1000";
+    run(&instance, &folder, "--name train --nodes 2 --detach", script).ok();
+    instance.wait_for_logs("train", "has saved", 2);
+    instance.muster(&["suspend", "train"]).ok();
+    instance.wait_for_phase("train", "Suspended");
+    instance.muster(&["resume", "train"]).ok();
+
+    let logs = instance.wait_for_logs("train", "sees 0 1 on ", 2);
+    assert_eq!(logs.matches("sees 0 1 on second").count(), 1, "{logs}");
+}

@@ -54,7 +54,7 @@ const MAX_QUICK_MERGE_BYTES: u64 = 64 << 20;
 /// Why a copy was not merged.
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    #[error("agents serve no files to each other in a cluster without TLS")]
+    #[error("without TLS, an agent of an earlier version serves no files to other agents")]
     NotServed,
     #[error("the transfer from node {node} has failed: {source}")]
     Transfer { node: String, source: Box<tree::Error> },
@@ -146,7 +146,7 @@ pub(crate) async fn run(
             cause: Some(StartFailure::CheckpointsNotHandedOver),
             ..Failure::transient(error.to_string())
         },
-        Error::NotServed | Error::Impossible(_) => Failure::transient(format!(
+        Error::Impossible(_) => Failure::transient(format!(
             "its ranks would start from different files, because {error}. Write checkpoints to a \
              volume that all nodes share, or use muster.checkpoint()"
         )),
@@ -212,20 +212,12 @@ impl Merge<'_> {
             Box::pin(self.copy_earlier_files(claim, first)).await?;
         }
         let is_merged = match result {
-            // A cluster has TLS on all nodes or on none, so all of them get here.
-            Err(error @ Error::NotServed) => {
-                self.fail_if_files_are_required(Error::NotServed).await?;
-                if matches!(task, MergeTask::Collect { .. }) && self.checkpoints.is_none() {
-                    self.warn(&error.to_string()).await;
-                }
-                false
-            }
             Err(error @ Error::NoRoom { are_logs: false, .. }) if self.is_required => {
                 return Err(error);
             }
             // Another attempt would end alike, and the job may not need the files. Nothing has been
             // changed on this node, and if it is the first one, the others change nothing either.
-            Err(error @ (Error::NoAnswer { .. } | Error::NoRoom { .. })) => {
+            Err(error @ (Error::NotServed | Error::NoAnswer { .. } | Error::NoRoom { .. })) => {
                 let node = &self.copy.shared.config.node_name;
                 let reason = format!("node {node} cannot fetch them: {error}");
                 self.fail_if_files_are_required(error).await?;

@@ -5,17 +5,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use muster_agent_core::{LeaderStatus, LeaseTracker};
-use muster_blobs::BlobService;
+use muster_blobs::{BlobService, Digest};
 use muster_proto::MAX_MESSAGE_BYTES;
 use muster_proto::v1 as wire;
 use muster_proto::v1::blobs_server::BlobsServer;
 use muster_proto::v1::witness_server::{Witness, WitnessServer};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
-use muster_trust::{Identity, Listener, ListenerLimits, Peer, Subject};
+use muster_trust::{Credentials, Identity, Listener, ListenerLimits, Peer, Subject};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
-use tonic::service::InterceptorLayer;
+use tonic::service::interceptor::InterceptedService;
+use tonic::service::{Interceptor, InterceptorLayer};
 use tonic::{Request, Response, Status};
 use tracing::warn;
 
@@ -51,6 +52,33 @@ fn check_peer(request: Request<()>) -> Result<Request<()>, Status> {
         return Ok(request);
     }
     Err(Status::permission_denied("only agents and members of this cluster may use this service"))
+}
+
+/// Rejects a peer without a certificate, unless it presents the same token as this agent. Without
+/// TLS, every local user can connect.
+#[derive(Debug, Clone)]
+struct TokenCheck(Option<Digest>);
+
+impl TokenCheck {
+    fn new(own: &Credentials) -> Self {
+        Self(own.clone().call(Request::new(())).ok().as_ref().and_then(token_of))
+    }
+}
+
+impl Interceptor for TokenCheck {
+    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
+        let peer = request.extensions().get::<Peer>();
+        let has_certificate = peer.is_some_and(|peer| peer.subject.is_some());
+        if has_certificate || (self.0.is_some() && token_of(&request) == self.0) {
+            return Ok(request);
+        }
+        Err(Status::unauthenticated("without TLS, this service needs the cluster's token"))
+    }
+}
+
+/// Returns the digest of a request's token, so that the time of a comparison reveals nothing.
+fn token_of(request: &Request<()>) -> Option<Digest> {
+    Some(Digest::of(request.metadata().get("authorization")?.as_bytes()))
 }
 
 /// A listener that is bound but not yet serving.
@@ -112,6 +140,7 @@ impl PeerListener {
         self,
         lease_tracker: &SharedLeaseTracker,
         blobs: BlobService,
+        credentials: &Credentials,
         tasks: &Tasks,
     ) {
         let limits =
@@ -121,18 +150,36 @@ impl PeerListener {
             None => Listener::plain(self.listener, limits),
         };
         let service = WitnessServer::new(WitnessService(Arc::clone(lease_tracker)));
+        let blobs = BlobsServer::new(blobs).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let blobs = InterceptedService::new(blobs, TokenCheck::new(credentials));
         tasks.spawn(WITNESS, async move {
             let (incoming, driven) = listener.open();
             let served = tonic::transport::Server::builder()
                 .max_concurrent_streams(8)
                 .layer(InterceptorLayer::new(check_peer))
                 .add_service(service)
-                .add_service(BlobsServer::new(blobs).max_decoding_message_size(MAX_MESSAGE_BYTES))
+                .add_service(blobs)
                 .serve_with_incoming(incoming);
             tokio::select! {
                 served = served => served,
                 never = driven => never,
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_certificate_only_the_agents_own_token_opens_its_files() {
+        let credentials = |token| Credentials::plain(token).unwrap();
+        let request = |token| credentials(token).call(Request::new(())).unwrap();
+        let mut check = TokenCheck::new(&credentials("own"));
+
+        let requests = [request("own"), request("other"), Request::new(())];
+        assert_eq!(requests.map(|request| check.call(request).is_ok()), [true, false, false]);
+        assert!(TokenCheck(None).call(Request::new(())).is_err());
     }
 }

@@ -95,7 +95,7 @@ impl RunLists for MountedRuns<'_> {
 
 impl ListNode {
     async fn verdict(&self) -> Result<Verdict, Error> {
-        let unreachable = || io::Error::other("it is unreachable, or the cluster has no TLS");
+        let unreachable = || io::Error::other("it is unreachable");
         let agent = self.agent.as_ref().ok_or_else(unreachable)?;
         let answer = agent.ask(Question::RunSource(self.query.clone()), SEARCH_TIMEOUT).await;
         Ok(answer.map_err(io::Error::other)?)

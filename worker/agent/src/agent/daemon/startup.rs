@@ -89,12 +89,12 @@ impl Agent {
         let data = node_data(&config, &claims, &folders, &link);
         data_of_inputs.get_or_init(|| Arc::clone(&data));
         let trees = TreeSource { steps: steps.clone(), data, runtime: Arc::clone(&runtime) };
-        // Without TLS, every local user could connect.
-        let served = certificate.is_some().then(|| trees.clone());
         let listener =
             bind_peer_listener(&config, &address, &mut identity, certificate.as_ref()).await?;
         let peer_address = match listener {
-            Some(bound) => serve_peers(bound, &config, &folders, served, &lease_tracker, &tasks)?,
+            Some(bound) => {
+                serve_peers(bound, &config, &folders, &trees, &link, &lease_tracker, &tasks)?
+            }
             None => String::new(),
         };
         let watcher = bind_watcher(&config, &peer_address, &mut identity)?;
@@ -270,18 +270,20 @@ fn serve_peers(
     listener: PeerListener,
     config: &Config,
     folders: &SentFolders,
-    trees: Option<TreeSource>,
+    trees: &TreeSource,
+    link: &Link,
     lease_tracker: &SharedLeaseTracker,
     tasks: &Tasks,
 ) -> Result<String, Error> {
     let address = listener.address.clone();
     let mut blobs = blob_service(config, folders, tasks)?;
-    if let Some(trees) = trees {
+    blobs.trees = Some(Arc::new(trees.clone()));
+    // The coordinator plans moves and copies only between the nodes that offer these.
+    if link.credentials().dialer().is_tls() {
         trees.steps.announce(address.clone());
-        blobs.trees = Some(Arc::new(trees));
         blobs.data_sets = Some(Arc::new(folders.data_sets.clone()));
     }
-    listener.open(lease_tracker, blobs, tasks);
+    listener.open(lease_tracker, blobs, link.credentials(), tasks);
 
     let is_witness = matches!(config.promise(), FencingPromise::StopAfter(_));
     Ok(if is_witness { address } else { String::new() })
