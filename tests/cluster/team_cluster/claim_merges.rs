@@ -167,15 +167,48 @@ fn the_node_of_a_claim_gathers_the_shards_of_a_gang_and_decides_what_the_next_on
 #[ignore = "verify: needs root"]
 fn the_shards_of_a_stopped_gang_are_gathered_before_the_next_job_starts() {
     let Some(cluster) = TeamCluster::up() else { return };
-    prepare(&cluster);
-    start_script(&cluster, "first", "echo $RANK >shard-$RANK; echo has saved; sleep 1000");
-    cluster.wait_for_logs("first", "has saved", 2);
-    run(&cluster, "suspend first");
-    cluster.wait_for_phase("first", "Suspended");
+    leave_shards(&cluster);
 
     let look = format!("echo sees $(cat shard-*); {PAUSE_OF_RANK_0}");
     let (logs, description) = run_script(&cluster, "second", &look);
     assert_eq!(logs.matches("sees 0 1").count(), 2, "{logs}{description}");
+}
+
+/// Stops a gang that has saved a shard on each node. Returns the machine of rank 1.
+fn leave_shards(cluster: &TeamCluster) -> usize {
+    prepare(cluster);
+    start_script(cluster, "first", "echo $RANK >shard-$RANK; echo has saved; sleep 1000");
+    cluster.wait_for_logs("first", "has saved", 2);
+    run(cluster, "suspend first");
+    cluster.wait_for_phase("first", "Suspended");
+    let has_shard = |machine: &usize| files_on(cluster, *machine) == "./shard-1\n";
+    TeamCluster::NODES.into_iter().find(has_shard).expect("rank 1 has its own node")
+}
+
+fn wait_for_all_shards(cluster: &TeamCluster, further: usize) {
+    let main = TeamCluster::NODES.into_iter().find(|machine| *machine != further);
+    let main = main.expect("there are two nodes");
+    until("the claim's node has all shards", || {
+        files_on(cluster, main).ends_with("./shard-0\n./shard-1\n").then_some(())
+    });
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn the_shards_of_a_stopped_gang_are_gathered_when_it_is_deleted() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    let further = leave_shards(&cluster);
+    run(&cluster, "delete first");
+    wait_for_all_shards(&cluster, further);
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn the_shards_of_a_stopped_gang_are_gathered_when_their_node_is_drained() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    let further = leave_shards(&cluster);
+    cluster.admin(&["nodes", "drain", &format!("node-{further}"), "--move-data"]).ok();
+    wait_for_all_shards(&cluster, further);
 }
 
 #[test]

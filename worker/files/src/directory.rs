@@ -47,6 +47,8 @@ use rustix::fs::{CWD, FlockOperation, Mode, OFlags, flock, openat};
 pub const CLAIMS: &str = "claims";
 /// Exists only if an agent has isolated users with this data directory.
 pub const ACCOUNTS_DIR: &str = "accounts";
+/// Has a list for each claim, in a directory for each namespace.
+pub const GATHERED_CLAIMS_DIR: &str = "gathered-claims";
 const HOMES_DIR: &str = "homes";
 const OUTGOING_DIR: &str = "outgoing";
 
@@ -153,7 +155,7 @@ impl DataDirectory {
 
     /// The lists of the files that the nodes of claims have gathered from this one.
     pub(crate) fn gathered_claims(&self) -> PathBuf {
-        self.0.join("gathered-claims")
+        self.0.join(GATHERED_CLAIMS_DIR)
     }
 
     pub fn claim_merges(&self) -> PathBuf {

@@ -26,6 +26,8 @@ use crate::{
 
 const LOG_CLEANER: TaskKind =
     TaskKind { name: "log-cleaner", on_stop: OnStop::Wait, on_end: OnEnd::Log };
+const CLAIM_GATHERER: TaskKind =
+    TaskKind { name: "gather-claims", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
 /// The files of a node's jobs. Its methods must be called within the tokio runtime of `Tasks`.
 #[derive(Debug)]
@@ -226,7 +228,22 @@ impl Files {
     }
 
     /// Deletes the files and the logs of a job in the background. Its uid must be a safe file name.
+    ///
+    /// What the job has left in further directories of its claims is gathered first.
     pub fn remove_job(&self, job: &Uid) {
+        if !self.shared.data.claim_merges_of(job).exists() {
+            return self.remove_files(job);
+        }
+        let files = Self { shared: Arc::clone(&self.shared) };
+        let job = job.clone();
+        self.shared.tasks.spawn(CLAIM_GATHERER, async move {
+            Box::pin(merge::written_claims::gather::before_deletion(&files.shared, &job)).await;
+            files.remove_files(&job);
+            Ok::<(), std::convert::Infallible>(())
+        });
+    }
+
+    fn remove_files(&self, job: &Uid) {
         let Shared { config, data, tasks, saved_workspaces, .. } = &*self.shared;
         saved_workspaces.forget(job);
         let _ = fs::remove_file(data.account_of(job));

@@ -26,12 +26,13 @@ mod sources;
 mod trial_folder;
 
 pub use bases::release as release_copy;
-pub use directory::{ACCOUNTS_DIR, CLAIMS, highest_account};
+pub use directory::{ACCOUNTS_DIR, CLAIMS, GATHERED_CLAIMS_DIR, highest_account};
 pub use files::Files;
 pub use folder::NAME_FILE;
 pub use kept_tmp::var_tmp_folder;
 pub use locks::{CancelOnDrop, WorkLock, WorkLocks};
 pub use merge::moved::{LIST_FILE, moved_list};
+pub use merge::written_claims::gather::before_move as gather_before_move;
 pub use merge::{MERGE_REQUEST_PREFIX, ORIGINALS_DIR, REPLACED_DIR};
 pub use models::{MODELS_DIR, find_change as find_model_change};
 pub use observed_run::{Found, Watch};

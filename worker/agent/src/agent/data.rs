@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_disk::{Discarded, Trash, open_directory};
-use muster_files::ACCOUNTS_DIR;
+use muster_files::{ACCOUNTS_DIR, GATHERED_CLAIMS_DIR};
 use muster_folders::List;
 use muster_model::data::DataKind;
 use muster_proto::v1 as wire;
@@ -146,6 +146,12 @@ impl Layout {
         if kind == DataKind::Outputs {
             // Only a node that isolates users has one.
             let _ = fs::remove_file(self.account_of(name));
+        }
+        if kind == DataKind::Claim {
+            let claims = self.claims_of(&data.namespace)?;
+            let lists = self.data().join(GATHERED_CLAIMS_DIR);
+            // Only a further directory of a claim has one.
+            let _ = fs::remove_file(lists.join(claims.file_name().unwrap_or_default()).join(name));
         }
         Ok(taken)
     }

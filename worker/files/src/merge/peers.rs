@@ -61,6 +61,8 @@ pub(super) enum Question {
     Ended(Fence),
     /// Asks the node of a claim to gather the job's files from the node with this name.
     Gather(String),
+    /// Asks a node to finish the gathering of all jobs that have used its directory of the claim.
+    GatherAll { namespace: String },
     /// Says that the node of a claim has gathered the job's files, except for these.
     Gathered(Vec<OsString>),
     /// The SHA-256 of each file.
@@ -97,6 +99,11 @@ impl Source for CopySource {
             Question::RunSource(query) => return Ok(query.send_source(Arc::clone(&self.0), job)),
             Question::RunOutputs(query, question) => {
                 return Ok(query.send_outputs(Arc::clone(&self.0), job, question));
+            }
+            Question::GatherAll { namespace } => {
+                let claim = claim.ok_or_else(|| Status::invalid_argument("name a claim"))?;
+                Box::pin(gather::all(&self.0, &namespace, &claim)).await;
+                return Ok(json_chunks(b"null"));
             }
             about_copy => about_copy,
         };
@@ -202,7 +209,7 @@ pub(super) struct RemoteCopy {
     source: Arc<dyn Source>,
     job: Uid,
     name: PathBuf,
-    claim: Option<String>,
+    pub(super) claim: Option<String>,
 }
 
 impl RemoteCopy {

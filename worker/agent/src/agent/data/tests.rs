@@ -131,6 +131,19 @@ fn discarding_follows_no_link_and_refuses_paths() {
 }
 
 #[test]
+fn the_list_of_gathered_files_is_deleted_with_its_claim() {
+    let (root, data) = node();
+    let lists = ["gathered-claims/team/results", "gathered-claims/team/other"];
+    write(&root, "claims/team/results/shard", 1);
+    for list in lists {
+        write(&root, list, 1);
+    }
+
+    inventory(&data, vec![name(DataKind::Claim, "team", "results")]);
+    assert_eq!(lists.map(|list| root.path().join(list).exists()), [false, true]);
+}
+
+#[test]
 fn moved_files_never_replace_those_of_the_node() {
     let (root, data) = node();
     write(&root, "claims/team/results/own", 1);

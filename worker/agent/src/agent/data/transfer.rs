@@ -174,9 +174,13 @@ impl NodeData {
 
         let source = other_agent(&request.source_address, &self.credentials);
         let sources: [Arc<dyn Source>; 1] =
-            [Arc::new(Counted { source, transfer: Arc::clone(transfer) })];
+            [Arc::new(Counted { source: Arc::clone(&source), transfer: Arc::clone(transfer) })];
         let parts = if kind == DataKind::Outputs { &[kind, DataKind::Logs][..] } else { &[kind] };
         let fetch = async {
+            if kind == DataKind::Claim {
+                let node = &request.source_node;
+                muster_files::gather_before_move(node, source, &tree.namespace, &tree.name).await;
+            }
             for part in parts {
                 let name = TreeName::Data(DataTree { kind: part.to_string(), ..tree.clone() });
                 let target = arrival.join(part.as_str());

@@ -1,7 +1,8 @@
 //! Brings what a gang has left in its further directories of a claim to the claim's own node.
 //!
 //! A node asks for that when its ranks have succeeded. After any other end the gang may restart, so
-//! the files are gathered only when another job is about to use the claim.
+//! the files are gathered only when another job is about to use the claim, or before the records
+//! become useless because the job is deleted or a directory is moved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -11,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_blobs::Source;
 use muster_folders::outputs::{DIGEST_TIMEOUT, SEARCH_TIMEOUT, modification_time};
 use muster_model::{Fence, LaunchSpec, MergePeer, Uid};
 use muster_outputs::versions::{self, Change, Choices, Versions};
@@ -32,32 +34,89 @@ const TICK: Duration = Duration::from_millis(20);
 
 /// Asks the nodes of a job's claims to gather its files from this one.
 pub(crate) async fn hand_in(shared: &Arc<Shared>, job: &Uid) {
-    let directory = shared.data.claim_merges_of(job);
-    let reading = spawn_blocking(move || {
-        let claims = muster_disk::entries(&directory).unwrap_or_default();
-        Vec::from_iter(claims.iter().filter_map(|claim| Record::read(&claim.path()).ok()?))
-    });
-
-    for record in reading.await.unwrap_or_default().into_iter().filter(Record::has_ended) {
-        let Some(first) = record.claim.first.clone() else { continue };
-        let copy = FolderCopy::of_claim(shared, job.clone(), record.claim);
-        let Ok(remote) = RemoteCopy::new(&copy, &first) else { continue };
-        let question = Question::Gather(shared.config.node_name.clone());
-        if let Err(error) = remote.ask::<()>(question, DIGEST_TIMEOUT).await {
-            warn!(%job, %error, "the files of a job stay here until another job uses its claim");
+    for record in records_of(shared, job).await {
+        if record.claim.first.is_some() {
+            complete(shared, job, record).await;
         }
     }
 }
 
-/// Gathers what earlier jobs have left on other nodes, before a replica uses this node's claim.
-pub(super) async fn before_start(shared: &Arc<Shared>, spec: &LaunchSpec, claim: &str) {
-    let Ok(root) = fs::canonicalize(&shared.config.claims) else { return };
-    let parent = root.join(spec.job.namespace.as_str());
+/// Gathers the files of a job that is being deleted. Each node keeps its records until this
+/// returns, so the first node to get here still finds those of the others.
+pub(crate) async fn before_deletion(shared: &Arc<Shared>, job: &Uid) {
+    for record in records_of(shared, job).await {
+        complete(shared, job, record).await;
+    }
+}
+
+/// Has the agent of `node` finish all gathering that involves its directory of a claim, which is
+/// about to be moved away. A failure loses no file, so it is only logged.
+pub async fn before_move(node: &str, agent: Arc<dyn Source>, namespace: &str, claim: &str) {
+    // The question is about no job, but a request must name one.
+    let mut remote = RemoteCopy::of_job(node.into(), agent, Uid("move".into()), PathBuf::new());
+    remote.claim = Some(claim.to_owned());
+    let question = Question::GatherAll { namespace: namespace.to_owned() };
+    if let Err(error) = remote.ask::<()>(question, DIGEST_TIMEOUT).await {
+        warn!(node, claim, %error, "a directory of a claim is moved without being gathered");
+    }
+}
+
+/// Answers [`before_move`].
+pub(in crate::merge) async fn all(shared: &Arc<Shared>, namespace: &str, claim: &str) {
+    for (job, record) in ended_users(shared, namespace, claim).await {
+        complete(shared, &job, record).await;
+    }
+}
+
+/// Does this node's part in gathering a job's files, whether it has the claim or a further
+/// directory.
+async fn complete(shared: &Arc<Shared>, job: &Uid, record: Record) {
+    let claim = record.claim;
+    let mut errors = Vec::new();
+    if let Some(first) = claim.first.clone() {
+        let copy = FolderCopy::of_claim(shared, job.clone(), claim);
+        let Ok(remote) = RemoteCopy::new(&copy, &first) else { return };
+        let question = Question::Gather(shared.config.node_name.clone());
+        let answer = remote.ask::<()>(question, DIGEST_TIMEOUT).await;
+        errors.extend(answer.err().map(|error| remote.failure(error)));
+    } else if claim.is_main {
+        for member in &claim.members {
+            let gathering = Box::pin(from_node(shared, job, &claim.name, &member.node, None));
+            errors.extend(gathering.await.err());
+        }
+    }
+    for error in errors {
+        warn!(%job, %error, "files of a job in a claim stay on the node that has written them");
+    }
+}
+
+/// Returns the records of a job's claims, if it has ended on this node.
+async fn records_of(shared: &Shared, job: &Uid) -> Vec<Record> {
+    let directory = shared.data.claim_merges_of(job);
+    let reading = spawn_blocking(move || {
+        let claims = muster_disk::entries(&directory).unwrap_or_default();
+        let records = claims.iter().filter_map(|claim| Record::read(&claim.path()).ok()?);
+        Vec::from_iter(records.filter(Record::has_ended))
+    });
+    reading.await.unwrap_or_default()
+}
+
+/// Returns the jobs that have used a claim on this node, and have ended here.
+async fn ended_users(shared: &Shared, namespace: &str, claim: &str) -> Vec<(Uid, Record)> {
+    let Ok(root) = fs::canonicalize(&shared.config.claims) else { return Vec::new() };
+    let parent = root.join(namespace);
     let all_records = shared.data.claim_merges();
     let name = claim.to_owned();
     let reading = spawn_blocking(move || record::users(&all_records, &parent, &name));
-    let Ok(Ok(mut users)) = reading.await else { return };
-    users.retain(|(job, record)| *job != spec.job_uid && record.has_ended());
+    let Ok(Ok(mut users)) = reading.await else { return Vec::new() };
+    users.retain(|(_, record)| record.has_ended());
+    users
+}
+
+/// Gathers what earlier jobs have left on other nodes, before a replica uses this node's claim.
+pub(super) async fn before_start(shared: &Arc<Shared>, spec: &LaunchSpec, claim: &str) {
+    let mut users = ended_users(shared, spec.job.namespace.as_str(), claim).await;
+    users.retain(|(job, _)| *job != spec.job_uid);
 
     let mut failed = BTreeSet::new();
     for (job, record) in &users {
