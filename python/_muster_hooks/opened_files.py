@@ -49,6 +49,9 @@ WRITE_INTERVAL_NS = 1_000_000_000
 # For this many files, each process notes what they were like when it closed them.
 MAX_CLOSINGS = 1000
 CLOSING_BYTES = 32
+# Closings must leave room in the journal, also if a program rewrites a file at each step.
+MAX_BYTES_WITH_CLOSINGS = MAX_JOURNAL_BYTES // 4
+MAX_QUICK_REWRITES = 100
 # These write in native code, which Python does not see: the function, and its argument.
 NATIVE_WRITERS = {
     "torch.serialization": ("_open_zipfile_writer", 0),
@@ -82,9 +85,11 @@ class Observer:
         self._read_counts: dict[tuple[str, int, str], int] = {}
         # The suffixes of the files whose reads add nothing, by the folders that the program names.
         self.ignored_reads: dict[str, tuple[str, ...]] = {}
-        # The files whose closings are noted, and those that are rewritten too often for that.
-        self._closings: set[str] = set()
+        # The files whose closings are noted, and how many more quick rewrites of each may be.
+        self._closings: dict[str, int] = {}
+        # Those of which the journal says that they may have changed since.
         self._reopened: set[str] = set()
+        self._has_room_for_closings = True
         self._directory: str | None = None
         self._is_full = False
 
@@ -308,15 +313,20 @@ class Observer:
             return None
         now = time.time_ns()
         last = self._noted.get((kind, path))
-        if last is None or (kind == "write" and now - last >= WRITE_INTERVAL_NS):
+        is_due = last is None or (kind == "write" and now - last >= WRITE_INTERVAL_NS)
+        if is_due:
             self._remember(kind, path, now)
             self._append(kind, str(now), path, is_outside)
-            if kind == "write" and len(self._closings) < MAX_CLOSINGS:
-                self._closings.add(path)
-        else:
-            self._note_reopening(path)
-        is_wanted = kind == "write" and path in self._closings and path not in self._reopened
-        return path if is_wanted else None
+        if kind == "write" and self._has_room_for_closings and path not in self._reopened:
+            if is_due and (path in self._closings or len(self._closings) < MAX_CLOSINGS):
+                self._closings.setdefault(path, MAX_QUICK_REWRITES)
+                return path
+            if self._closings.get(path):
+                self._closings[path] -= 1
+                self._append("reopen", "", path)
+                return path
+        self._note_reopening(path)
+        return None
 
     def _remember(self, kind: str, path: str, time_ns: int) -> None:
         if len(self._noted) >= MAX_REMEMBERED:
@@ -329,6 +339,7 @@ class Observer:
         try:
             size = posix.fstat(journal).st_size
             self._is_full = size >= MAX_JOURNAL_BYTES
+            self._has_room_for_closings = size < MAX_BYTES_WITH_CLOSINGS
             if size < (MAX_BYTES_WITH_OUTSIDE if is_outside else MAX_JOURNAL_BYTES):
                 posix.write(journal, os.fsencode(f"{kind} {detail} {path}\0"))
         except OSError:

@@ -341,3 +341,12 @@ def test_a_program_that_opens_a_forbidden_version_is_ended(run):
         run.start("try: open('last.pt')\nexcept Exception: pass")
     assert ended.value.output == "not yours\n"
     assert run.start("open('last.pt', 'w').write('own'); print(open('last.pt').read())")[0] == "own\n"
+
+
+@pytest.mark.parametrize(("rewrites", "unmatched"), [(3, 0), (500, 1)])
+def test_quick_rewrites_are_noted_up_to_a_limit(run, rewrites, unmatched):
+    run.start(f"for _ in range({rewrites}): open('last.pt', 'w').write('weights')")
+    kinds = [record.split(" ")[0] for record in (run.opened / "journal").read_text().split("\0")]
+    opened = kinds.count("write") + kinds.count("reopen")
+    assert kinds.count("close") < 110
+    assert min(opened - kinds.count("close"), 1) == unmatched

@@ -96,6 +96,9 @@ fn files_next_to_the_folder_are_saved_and_a_job_that_resumed_in_place_is_replace
     set_script("test -e first || { touch first; echo started; sleep 1000; }");
     instance.muster(&["run", "-d", &job]).ok();
     assert_eq!(output_of(&instance, "train@1", "parent-folder/out/model.pt"), "x\n");
+    let single = instance.data().join("single");
+    instance.muster(&["cp", "train@1:../out/model.pt", single.to_str().unwrap()]).ok();
+    assert_eq!(fs::read_to_string(single).unwrap(), "x\n");
 
     instance.wait_for_logs("train", "started", 1);
     instance.muster(&["suspend", "train"]).ok();

@@ -56,9 +56,10 @@ impl Workspace {
     /// selects its target.
     ///
     /// # Errors
-    /// If the path is not relative, has `..`, or cannot be examined.
+    /// If the path leads out of what the node keeps, or cannot be examined.
     pub fn select(&self, path: Option<&Path>) -> io::Result<Selection<'_>> {
         let Some(path) = path else { return Ok(self.selection(None)) };
+        let path = &self.without_parent_steps(path);
         let is_allowed = |part| matches!(part, Component::Normal(_) | Component::CurDir);
         if !path.components().all(is_allowed) {
             return Err(io::Error::other(format!(
@@ -90,6 +91,19 @@ impl Workspace {
             Err(error) => return Err(with_path(&absolute)(error)),
         };
         Ok(self.selection(Some(selected)))
+    }
+
+    /// Spells a path that begins with `..` as a listing shows it, if the node keeps that place.
+    fn without_parent_steps(&self, path: &Path) -> PathBuf {
+        let mut parts = path.components().filter(|part| *part != Component::CurDir).peekable();
+        let steps = std::iter::from_fn(|| parts.next_if_eq(&Component::ParentDir)).count();
+        let start = self.start().unwrap_or(Path::new(""));
+        let depth = start.iter().count();
+        if steps == 0 || steps > depth + 1 || self.copy.is_none() {
+            return path.to_owned();
+        }
+        let above = start.components().take(depth.saturating_sub(steps));
+        Path::new(PARENT_FOLDER).components().chain(above).chain(parts).collect()
     }
 
     /// Selects an absolute path that is not in the workspace, such as the copy of an output.
