@@ -14,6 +14,7 @@ pub mod moved;
 mod placement;
 mod user_file;
 pub mod versions;
+pub mod weights;
 
 pub use class::{CACHE_MARKERS, Class, RESTART_COPIES, is_bookkeeping};
 pub use deletions::{DELETIONS_DIR, Deletion};

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-const WEIGHT_EXTENSIONS: [&str; 7] = ["safetensors", "bin", "pt", "pth", "ckpt", "keras", "h5"];
+use muster_outputs::weights::is_weights;
+
 /// The Trainer's arguments, which have the extension of weights and name the folder they are in.
 const TRAINER_ARGUMENTS: &str = "training_args.bin";
 
@@ -18,8 +19,7 @@ pub(super) fn are_among<'a>(
 }
 
 fn holds_weights(path: &Path) -> bool {
-    let extension = path.extension().and_then(|it| it.to_str()).unwrap_or_default();
-    WEIGHT_EXTENSIONS.contains(&extension) && !path.ends_with(TRAINER_ARGUMENTS)
+    is_weights(path) && !path.ends_with(TRAINER_ARGUMENTS)
 }
 
 #[cfg(test)]

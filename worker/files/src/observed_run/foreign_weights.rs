@@ -12,6 +12,7 @@ use std::{fs, io};
 
 use muster_model::observation::{Input, Output, Writer};
 use muster_model::{LaunchSpec, RestartArguments, SetAside, Uid, matches_name};
+use muster_outputs::weights::{is_weights, programs_of};
 use muster_privileges::{Account, Confinement, access_files};
 use muster_shim::Failure;
 
@@ -22,9 +23,6 @@ use super::{Run, SCAN_TIMEOUT, Shared, in_background};
 use crate::merge::written_claims::is_log;
 use crate::names::{decode, encode, shown};
 use crate::rights;
-
-const WEIGHT_EXTENSIONS: [&str; 8] =
-    [".safetensors", ".bin", ".pt", ".pth", ".pth.tar", ".ckpt", ".keras", ".h5"];
 
 /// In the directory of a replica. It has a message in a file `SIZE-MODIFIED` for each version that
 /// the program must not read.
@@ -161,19 +159,11 @@ fn holds_weights(output: &Output) -> bool {
     output.files.is_none() && output.writer != Writer::Unknown && is_weights(output.path.as_ref())
 }
 
-pub(super) fn is_weights(path: &Path) -> bool {
-    let path = path.as_os_str().as_encoded_bytes();
-    WEIGHT_EXTENSIONS.iter().any(|extension| path.ends_with(extension.as_bytes()))
-}
-
 /// Returns the script or the module that a replica runs.
 pub(super) fn program_of(spec: &LaunchSpec) -> Option<String> {
     let container = spec.role.pod.main_container();
-    let mut words = container.command.iter().chain(&container.args);
-    let word = words.find(|word| *word == "-m" || word.ends_with(".py") || word.ends_with(".sh"));
-    let program = if word.is_some_and(|word| word == "-m") { words.next() } else { word };
-    let program = program.or(container.command.first())?;
-    program.rsplit('/').next().map(str::to_owned)
+    let words = Vec::from_iter(container.command.iter().chain(&container.args).map(String::as_str));
+    programs_of(&words).into_iter().next().map(str::to_owned)
 }
 
 /// Returns the directories from which a run has read weights, if all its inputs are known. Blocks.

@@ -11,11 +11,11 @@ use muster_disk::{Durability, write_atomic_private};
 use muster_model::observation::{MAX_LISTED, Output, Writer};
 use muster_model::{RunNumber, Uid};
 use muster_outputs::in_place::summarize;
+use muster_outputs::weights::is_weights;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Run;
-use super::foreign_weights::is_weights;
 use super::outputs::{is_version, names_of};
 use super::places::resolve;
 use crate::directory::DataDirectory;

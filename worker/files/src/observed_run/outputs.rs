@@ -14,6 +14,7 @@ use muster_model::observation::{MAX_LISTED, Observation, Output, Writer, source_
 use muster_outputs::in_place::{
     FILE_CLOCK_LAG_NS, Journal, Lifetime, Modified, Rival, summarize, summarize_with_last,
 };
+use muster_outputs::weights::{is_export, is_weights};
 use muster_privileges::untrusted;
 use muster_shim::record;
 use serde::{Deserialize, Serialize};
@@ -34,10 +35,7 @@ const MAX_RECORDED: usize = 200_000;
 
 /// Other replicas are not observed, and may write the same file this much later.
 const MAX_LAG_OF_RANKS_NS: i64 = 10_000_000_000;
-/// The extensions of files that a Python program writes only in ways that its observer sees. The
-/// run's own native code or child process may have changed any other file, such as a database.
-const OBSERVED_FORMATS: [&str; 11] =
-    ["bin", "ckpt", "joblib", "keras", "npy", "npz", "pickle", "pkl", "pt", "pth", "safetensors"];
+const DATA_EXTENSIONS: [&str; 5] = ["joblib", "npy", "npz", "pickle", "pkl"];
 
 /// The list of a run's outputs. Its `is_kept` says which of them are to be copied, and its
 /// names are [encoded](encode).
@@ -323,9 +321,7 @@ impl Attribution<'_> {
         let mut writer = self.journal.attribute(&file, lifetime, self.rivals, is_in_ledger)?;
         let size = metadata.len();
         if writer == Writer::Observed && self.is_overwritten(path, size, modified_ns) {
-            let is_foreign =
-                OBSERVED_FORMATS.iter().any(|it| path.extension() == Some(it.as_ref()));
-            writer = if is_foreign { Writer::Contested } else { Writer::Unknown };
+            writer = if is_observed_format(path) { Writer::Contested } else { Writer::Unknown };
         }
         Some(Output {
             path: name,
@@ -419,4 +415,11 @@ pub(super) fn names_of<'o>(outputs: impl IntoIterator<Item = &'o Output>) -> Opt
     let shown = |it: &&Output| if it.path.is_empty() { ".".into() } else { decode(&it.path) };
     let paths: Vec<PathBuf> = outputs.iter().map(shown).collect();
     (!paths.is_empty()).then(|| some_names(&paths))
+}
+
+/// Whether a Python program writes such a file only in ways that its observer sees. The run's own
+/// native code or child process may have changed any other file, such as a database or HDF5.
+fn is_observed_format(path: &Path) -> bool {
+    let has = |extension: &str| path.extension().is_some_and(|it| it == extension);
+    is_weights(path) && !has("h5") || is_export(path) || DATA_EXTENSIONS.into_iter().any(has)
 }
