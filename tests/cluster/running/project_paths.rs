@@ -225,6 +225,18 @@ fn a_repetition_cannot_overwrite_the_results_in_its_tmpdir() {
 }
 
 #[test]
+fn a_private_run_does_not_start_from_the_fetched_results_of_its_program() {
+    let project = Project::new("fit.sh", "echo $(cat state) step >next; mv next state");
+    let run = "muster run --no-install --workspace private";
+    shell(&project, &format!("{run} -- sh fit.sh; muster cp fit:state .; {run} -- sh fit.sh"));
+    let state = "muster cp fit:state ../state; cat ../state";
+    assert_eq!(shell(&project, state).stdout, "step\n");
+
+    shell(&project, &format!("echo edited >state; {run} -- sh fit.sh"));
+    assert_eq!(shell(&project, state).stdout, "edited step\n");
+}
+
+#[test]
 fn a_continuation_with_other_arguments_leaves_the_earlier_run_as_it_was() {
     let project = Project::new("fit.sh", "echo $(cat last.pt) $@ >next; mv next last.pt");
     let run = "muster run --no-install --restart-args=again";

@@ -268,7 +268,8 @@ pub(crate) async fn place_again<'a>(
         ));
     }
     print_message("the job resumes in its private workspace");
-    let request = Request { workspace: Some(Workspace::Private), ..request };
+    let request =
+        Request { submitter: Submitter::Resume, workspace: Some(Workspace::Private), ..request };
     Ok(Placement { outdated, ..Placement::find(client, global, directory, request).await? })
 }
 

@@ -147,10 +147,13 @@ impl<'a> Submission<'a> {
         if is_plain_service && (!names_file || options.submit_dir.is_some()) {
             return Ok(None);
         }
-        if !is_chosen
+        let is_default = request.workspace.is_none() && request.share.is_empty();
+        // An experiment gets its directory even if it names nothing there.
+        if is_default
             && !is_plain_service
             && !names_entry(all, &directory, manifest)?
             && !names_file
+            && !is_chosen
         {
             return self.send_empty(manifest, "names no file beside it").await.map(Some);
         }

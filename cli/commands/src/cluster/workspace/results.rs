@@ -1,7 +1,8 @@
 //! Keeps the results of earlier runs out of a snapshot, so that no program resumes from them.
 //!
-//! The coordinator knows which files the runs in a folder have written. Such a file is sent if git
-//! tracks it, if it is a program, or if the new command names it. Otherwise:
+//! The coordinator knows which files the runs in a folder have written, and their nodes know those
+//! that the user may have fetched into it. Such a file is sent if git tracks it, if it is a program,
+//! or if the new command names it. Otherwise:
 //!
 //! | its writer | the file is |
 //! |---|---|
@@ -16,27 +17,30 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures_util::{StreamExt as _, stream};
 use muster_client::{Client, api};
 use muster_folders::Additions;
-use muster_folders::outputs::modification_time;
+use muster_folders::outputs::{Area, modification_time, status_time};
 use muster_host::paths::without_parent_steps;
 use muster_model::annotations::JobOptions;
 use muster_model::curves::{is_named_loss, vocabulary};
 use muster_model::observation::{PROGRAM_EXTENSIONS, source_extensions};
 use muster_model::run_record::RunRecord;
 use muster_model::run_summary::RunSummary;
+use muster_outputs::weights::{may_hold_weights, programs_of};
 
-use super::{Placement, words_of};
+use super::{Placement, Submitter, words_of};
 use crate::cluster::folder::first_names;
 use crate::cluster::objects::optional;
-use crate::cluster::recording::is_script;
 use crate::exit::Failure;
+use crate::jobs::outputs::{self, Known};
 use crate::json::decode;
 use crate::output::printable;
 
 /// How many of the namespace's last runs are considered.
 const MAX_RUNS: u32 = 2000;
 const MAX_IN_FLIGHT: usize = 16;
-const WEIGHT_EXTENSIONS: [&str; 6] = ["ckpt", "h5", "keras", "pt", "pth", "safetensors"];
-const WEIGHT_WORDS: [&str; 4] = ["checkpoint", "ckpt", "model", "weights"];
+/// How far the clock that dates files may differ from the coordinator's, in nanoseconds.
+const MAX_CLOCK_OFFSET: i64 = 600_000_000_000;
+/// What Hugging Face's client leaves in the folder to which it has downloaded a model.
+const DOWNLOAD_MARKER: &str = ".cache/huggingface/download";
 
 /// The files at and below a path that a run may have written.
 struct Claim<'r> {
@@ -66,31 +70,52 @@ pub(super) async fn withhold(
     additions: &mut Additions,
 ) -> Result<Vec<String>, Failure> {
     let Placement { root, directory, request, .. } = placement;
-    let runs = runs_near(client, namespace, root).await?;
-    let claims = claims_of(client, namespace, &runs).await?;
-    if claims.is_empty() {
-        return Ok(Vec::new());
+    let absolute = |path: &Path| without_parent_steps(&directory.join(path));
+    let shared = Vec::from_iter(request.share.iter().map(|path| absolute(path)));
+    let tracked: HashSet<&PathBuf> = additions.tracked.iter().collect();
+    let mut files = Vec::new();
+    // An unpacked file has an old modification time, and a fetched one has changed after its run.
+    let mut times = BTreeSet::new();
+    let mut times_of_copies = BTreeSet::new();
+    for (path, metadata) in additions.all_files(root) {
+        let is_shared = shared.iter().any(|shared| root.join(&path).starts_with(shared));
+        if is_shared || tracked.contains(&path) || PROGRAM_EXTENSIONS.contains(&extension(&path)) {
+            continue;
+        }
+        let time = modification_time(&metadata);
+        times.extend([time, status_time(&metadata)]);
+        if time != status_time(&metadata) {
+            times_of_copies.insert(time);
+        }
+        files.push((path, time));
     }
 
     let words: BTreeSet<&str> = texts.iter().flat_map(|text| words_of(text)).collect();
-    let absolute = |path: &Path| without_parent_steps(&directory.join(path));
+    let mut runs = runs_near(client, namespace, root).await?;
+    runs.retain(|run| was_active_at_any(run, &times));
+    let mut claims = claims_of(client, namespace, &runs).await?;
+    // A job that resumes may continue from its fetched files.
+    if request.submitter != Submitter::Resume {
+        let mut sources = Vec::from_iter(&runs);
+        sources
+            .retain(|it| has_same_program(it, &words) && was_active_at_any(it, &times_of_copies));
+        for (path, claim) in claims_of_fetched(client, namespace, sources).await {
+            claims.entry(path).or_default().push(claim);
+        }
+    }
+
     let mut named: HashMap<PathBuf, &str> = HashMap::new();
     named.extend(words.iter().map(|word| (absolute(word.as_ref()), *word)));
     named.retain(|path, _| !directory.starts_with(path));
-    let shared = Vec::from_iter(request.share.iter().map(|path| absolute(path)));
-    let tracked: HashSet<&PathBuf> = additions.tracked.iter().collect();
 
     let mut left_out = BTreeMap::new();
     let mut prepared = BTreeSet::new();
-    for (path, metadata) in additions.all_files(root) {
+    for (path, time) in files {
         let file = root.join(&path);
-        let time = modification_time(&metadata);
         let covering = file.ancestors().filter_map(|it| claims.get(it)).flatten();
-        let mut covering = covering.filter(|it| it.period.contains(&time) && it.applies_to(&path));
+        let mut covering =
+            covering.filter(|it| it.period.contains(&time) && it.applies_to(root, &path));
         let Some(Claim { run, .. }) = covering.next() else { continue };
-        if tracked.contains(&path) || shared.iter().any(|shared| file.starts_with(shared)) {
-            continue;
-        }
 
         let is_same_program = has_same_program(run, &words);
         // The same program may name the same place again for its own results.
@@ -113,6 +138,17 @@ pub(super) async fn withhold(
     }
 
     add_emptied_directories(root, &mut left_out);
+    let remarks = remarks(placement, &left_out, prepared);
+    additions.withheld.extend(left_out.into_keys());
+    Ok(remarks)
+}
+
+/// Describes what is `left_out`, and the runs whose `prepared` data is sent.
+fn remarks(
+    placement: &Placement<'_>,
+    left_out: &BTreeMap<PathBuf, &RunSummary>,
+    prepared: BTreeSet<String>,
+) -> Vec<String> {
     let mut remarks = Vec::new();
     let is_outermost = |path: &&PathBuf| path.parent().is_none_or(|it| !left_out.contains_key(it));
     let names = left_out.keys().filter(is_outermost).map(|it| placement.seen_from_directory(it));
@@ -127,8 +163,7 @@ pub(super) async fn withhold(
         remarks
             .push(format!("with the data that {} wrote", first_names(&Vec::from_iter(prepared))));
     }
-    additions.withheld.extend(left_out.into_keys());
-    Ok(remarks)
+    remarks
 }
 
 /// Returns the runs that have started in, above or below a folder, the newest first.
@@ -196,41 +231,73 @@ async fn claims_of<'r>(
     Ok(claims)
 }
 
+/// Returns the files that the runs' folders would have if the user had fetched their outputs there.
+/// A copy keeps the time of its original.
+async fn claims_of_fetched<'r>(
+    client: &Client,
+    namespace: &str,
+    runs: Vec<&'r RunSummary>,
+) -> Vec<(PathBuf, Claim<'r>)> {
+    let jobs = Vec::from_iter(runs.iter().map(|run| api::Ref {
+        kind: run.kind.clone(),
+        namespace: namespace.into(),
+        name: run.id().unwrap_or_else(|| run.name.clone()),
+        ..api::Ref::default()
+    }));
+    let requests = Vec::from_iter(jobs.iter().map(|job| Box::pin(outputs::known(client, job))));
+    let replies: Vec<_> = stream::iter(requests).buffered(MAX_IN_FLIGHT).collect().await;
+
+    let mut claims = Vec::new();
+    for (run, reply) in runs.into_iter().zip(replies) {
+        let Known::Listed(listing) = reply else { continue };
+        for output in listing.files() {
+            if output.location.area == Area::Folder && !output.is_sent && output.modified != 0 {
+                let period = output.modified..=output.modified;
+                let path = Path::new(&run.directory).join(&output.location.path);
+                claims.push((path, Claim { run, period, certainty: Certainty::Own }));
+            }
+        }
+    }
+    claims
+}
+
+fn was_active_at_any(run: &RunSummary, times: &BTreeSet<i64>) -> bool {
+    let first = times.range(nanoseconds(run.created_ms) - MAX_CLOCK_OFFSET..).next();
+    let ended = run.ended_ms.map_or(i64::MAX, nanoseconds);
+    first.is_some_and(|time| *time <= ended.saturating_add(MAX_CLOCK_OFFSET))
+}
+
+fn extension(path: &Path) -> &str {
+    path.extension().and_then(|it| it.to_str()).unwrap_or_default()
+}
+
 fn nanoseconds(milliseconds: u64) -> i64 {
     i64::try_from(milliseconds).unwrap_or(i64::MAX).saturating_mul(1_000_000)
 }
 
 impl Claim<'_> {
-    fn applies_to(&self, path: &Path) -> bool {
-        let extension = path.extension().and_then(|it| it.to_str()).unwrap_or_default();
+    fn applies_to(&self, root: &Path, path: &Path) -> bool {
+        let extension = extension(path);
         let is_source = source_extensions().any(|it| it == extension);
+        let is_download = |folder: &Path| {
+            folder.file_name().is_some() && root.join(folder).join(DOWNLOAD_MARKER).exists()
+        };
         match self.certainty {
-            Certainty::Own => !PROGRAM_EXTENSIONS.contains(&extension),
+            Certainty::Own => true,
             // A checkpoint has its settings beside its weights, below the top of a project.
             Certainty::Shared => !is_source || extension == "json" && may_hold_weights(path),
-            Certainty::Unlisted => !is_source && may_hold_weights(path),
+            Certainty::Unlisted => {
+                !is_source && may_hold_weights(path) && !path.ancestors().any(is_download)
+            }
         }
     }
-}
-
-/// Whether the name of a file, or of one of its folders, suggests a model or a checkpoint.
-pub(crate) fn may_hold_weights(path: &Path) -> bool {
-    let text = path.to_string_lossy().to_lowercase();
-    WEIGHT_WORDS.iter().any(|word| text.contains(word))
-        || path.extension().is_some_and(|it| WEIGHT_EXTENSIONS.iter().any(|known| it == *known))
 }
 
 /// Whether a command with these words runs the script, the module or else the program of a run.
 fn has_same_program(run: &RunSummary, words: &BTreeSet<&str>) -> bool {
     let own = Vec::from_iter(run.command.iter().flat_map(|word| words_of(word)));
-    let modules = own.windows(2).filter(|pair| pair[0] == "-m").map(|pair| pair[1]);
-    let file_name = |word: &str| word.rsplit('/').next().unwrap_or(word).to_owned();
-    let mut programs = Vec::from_iter(own.iter().copied().filter(|it| is_script(&file_name(it))));
-    programs.extend(modules);
-    if programs.is_empty() {
-        programs.extend(own.first());
-    }
-    programs.iter().any(|program| words.iter().any(|word| file_name(word) == file_name(program)))
+    let programs = programs_of(&own);
+    words.iter().filter_map(|word| word.rsplit('/').next()).any(|name| programs.contains(&name))
 }
 
 fn has_trained(run: &RunSummary) -> bool {
