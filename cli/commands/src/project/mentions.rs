@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+/// How the words that are paths in the home directory begin.
+pub(crate) const HOME: &str = "~/";
+
 /// What a text mentions.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mentions {
@@ -21,6 +24,11 @@ impl Mentions {
             self.add_module(pair[1]);
         }
         self.words.extend(words.into_iter().map(str::to_owned));
+        for home in [HOME, "$HOME/", "${HOME}/"] {
+            let paths = text.split(home).skip(1);
+            let paths = paths.filter_map(|rest| rest.split(|c| !is_in_path(c)).next());
+            self.words.extend(paths.map(|path| format!("{HOME}{path}")));
+        }
     }
 
     /// Adds Python source. Only its string literals count as paths, because variables often have
@@ -40,6 +48,9 @@ impl Mentions {
             let (literal, after) = split_literal(rest);
             if code.ends_with("import_module(") || code.ends_with("__import__(") {
                 self.add_module(literal);
+            }
+            if code.trim_end().ends_with("home() /") {
+                self.words.insert(format!("{HOME}{literal}"));
             }
             if may_name_input(&code, literal, after) {
                 literals.push(literal);
@@ -146,6 +157,13 @@ mod tests {
                       try: import h; import_module('i.j')\n    run(['python', '-m', 'k'])\n    \
                       system('python -m l.m')\n    from . import n\n";
         assert_eq!(Vec::from_iter(python(source).modules), ["a", "d", "e", "h", "i", "k", "l"]);
+    }
+
+    #[test]
+    fn a_path_in_the_home_directory_is_found_in_every_form() {
+        for source in ["expanduser('~/a/b')", "system('cat ${HOME}/a/b')", "Path.home() / 'a/b'"] {
+            assert!(python(source).words.contains("~/a/b"), "{source}");
+        }
     }
 
     #[test]

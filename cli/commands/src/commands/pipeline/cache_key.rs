@@ -8,7 +8,7 @@ use std::{fs, io};
 use muster_folders::{Digest, List};
 use muster_model::observation::source_extensions;
 
-use crate::project::mentions::Mentions;
+use crate::project::mentions::{HOME, Mentions};
 
 /// How many entries below one path are compared.
 const MAX_ENTRIES: usize = 100_000;
@@ -29,15 +29,20 @@ pub(super) fn absolute_paths(text: &Mentions) -> BTreeSet<PathBuf> {
             // The rest of `f"{folder}/.."` is the root.
             && fs::canonicalize(path).is_ok_and(|path| !SCRATCH_FOLDERS.map(Path::new).contains(&&*path))
     };
+    let home = std::env::home_dir();
+    let expand = |word: &String| match word.strip_prefix(HOME).zip(home.as_ref()) {
+        Some((inside, home)) => format!("{}/{inside}", home.display()),
+        None => word.clone(),
+    };
     let mut paths = BTreeSet::new();
-    for word in text.words.iter().filter(|word| word.starts_with('/')) {
-        let path = Path::new(word);
+    for word in text.words.iter().map(expand).filter(|word| word.starts_with('/')) {
+        let path = Path::new(&word);
         if is_input(path) {
             paths.insert(path.to_owned());
         } else if let Some(folder) = path.parent().filter(|it| !path.exists() && is_input(it)) {
             // The word may be the beginning of a pattern, as in `f"/data/train_{year}.csv"`.
             let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
-            paths.extend(entries.filter(|entry| entry.to_string_lossy().starts_with(word)));
+            paths.extend(entries.filter(|entry| entry.to_string_lossy().starts_with(&word)));
         }
     }
     paths
@@ -226,6 +231,15 @@ mod tests {
         let list = List::decode(&scan.list).unwrap();
         let project = mentions_in(&path("project"), &list, Path::new("pipeline.py")).unwrap();
         assert_eq!(absolute_paths(&project), data.into());
+    }
+
+    #[test]
+    fn a_pattern_in_the_home_directory_is_an_input() {
+        let mut step = Mentions::default();
+        step.add_python("open(expanduser(f'~/{name}'))");
+        let home = std::env::home_dir().unwrap();
+        let is_compared = home.is_dir() && !SCRATCH_FOLDERS.map(Path::new).contains(&&*home);
+        assert_eq!(absolute_paths(&step).contains(&home), is_compared);
     }
 
     #[test]
