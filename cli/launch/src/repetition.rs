@@ -13,6 +13,7 @@ use muster_model::run_record::{RunRecord, SoftwareSource, THREADS_VARIABLE, is_o
 use muster_model::run_summary::{CONTINUED_SINCE, CONTINUES, REPEATS, SHARES, SUBFOLDER};
 use muster_model::threads::CHOSEN_THREADS_VARIABLE;
 use muster_model::{AddressMount, MetaField, ObjectMeta};
+use muster_outputs::weights::REPEATED_RESULTS;
 use serde_json::{Value, json};
 
 use self::software::Installation;
@@ -155,6 +156,23 @@ pub fn starts_below_root(record: &RunRecord) -> bool {
 /// Returns where a private run has started in the snapshot of its repository.
 pub fn subfolder_of(manifest: &Value) -> Option<&str> {
     templates(manifest).into_iter().find_map(|template| template.annotation(SUBFOLDER))
+}
+
+/// Returns the lines of [`REPEATED_RESULTS`].
+fn results_outside(record: &RunRecord) -> Vec<String> {
+    let Some(root) = record.root() else { return Vec::new() };
+    // A private run names its outputs from the top of its snapshot.
+    let is_private = JobOptions::of(&record.manifest).folder.is_some();
+    let base = root.join(if is_private { "" } else { &record.left_out.directory });
+    let mut lines = Vec::new();
+    for output in record.observation.iter().flat_map(|seen| seen.outputs.iter().flatten()) {
+        let path = base.join(&output.path);
+        let path = path.canonicalize().unwrap_or(path);
+        if !path.starts_with(root) && !output.path.contains('\n') {
+            lines.push(format!("{} {}", output.modified_ns, path.display()));
+        }
+    }
+    lines
 }
 
 fn start_in(directory: &Path, template: &mut Value) {
@@ -339,6 +357,11 @@ impl Changes<'_> {
         remove(template, "/metadata/annotations", &[SHARES, CONTINUED_SINCE]);
         if !self.shares.is_empty() {
             template.set_annotation(SHARES, self.shares.as_str());
+        }
+        // A repetition of a repetition keeps the list of the first run.
+        let results = results_outside(self.record);
+        if !results.is_empty() {
+            template.set_annotation(REPEATED_RESULTS, results.join("\n"));
         }
     }
 

@@ -20,6 +20,7 @@ mod project;
 mod projected;
 mod protection;
 mod relocation;
+mod results;
 mod scratch;
 mod source;
 mod table;

@@ -52,9 +52,35 @@ fn a_repetition_spares_the_folder_in_shared_memory_that_its_command_names() {
 
     assert_eq!(fetch(&project, &format!("fill@1:{}", model.display())).unwrap(), "own");
     let repeated = muster(&project, "run --from fill");
-    // Landlock, which a node without mount namespaces uses, leaves all shared memory writable.
-    if rustix::process::geteuid().is_root() {
-        assert_eq!(fs::read_to_string(model).unwrap(), "mine", "{repeated:#?}");
+    assert_eq!(fs::read_to_string(model).unwrap(), "mine", "{repeated:#?}");
+}
+
+#[test]
+fn a_repetition_neither_overwrites_nor_loads_the_results_below_a_cache_variable() {
+    let Some(project) = project_after_run() else { return };
+    let script = "import os
+out = os.environ['SCRATCH'] + '/out'
+for name in os.listdir(out): print('found', open(f'{out}/{name}').read())
+open(f'{out}/1.pt', 'w').write('own')";
+    project.write("fit.py", script);
+    fs::create_dir_all(project.folder.join("../scratch/out")).unwrap();
+    let scratch = project.folder.join("../scratch").canonicalize().unwrap();
+    let path = scratch.display();
+
+    for variable in ["HF_HOME", "TMPDIR"] {
+        let options = format!("--no-install -e SCRATCH={path} -e {variable}={path}");
+        muster(&project, &format!("run {options} -- python3 fit.py")).ok();
+        for name in ["out/1.pt", "out/2.pt"] {
+            fs::write(scratch.join(name), "later").unwrap();
+        }
+
+        let repeated = muster(&project, "run --from fit");
+        assert_eq!(repeated.code, 1, "{variable}: {repeated:#?}");
+        assert_eq!(fs::read_to_string(scratch.join("out/1.pt")).unwrap(), "later", "{variable}");
+        // Only mounts can hide a file, and the outputs below `HF_HOME` are not recorded.
+        if variable == "TMPDIR" && rustix::process::geteuid().is_root() {
+            assert!(!repeated.stdout.contains("found later"), "{repeated:#?}");
+        }
     }
 }
 

@@ -3,6 +3,8 @@
 //! It can write only to its own folders, caches, devices, temporary and shared memory, and the
 //! paths that the user shares. All other mounts become read-only. Where nothing can be mounted,
 //! Landlock denies the writes instead.
+//!
+//! The results of the repeated run stay read-only even in a cache or a temporary directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +18,8 @@ use nix::errno::Errno;
 use nix::mount::MsFlags;
 
 use super::private::mount_points;
-use super::scratch::{ALWAYS_VISIBLE, SHARED_MEMORY, Scratch, TMP_DIR};
+use super::results::Results;
+use super::scratch::{ALWAYS_VISIBLE, SHARED_MEMORY, Scratch, TMP_DIR, named_below};
 use super::table::{bind_fd, open_path, restrict};
 use crate::failure::{Failure, OrFailure};
 use crate::machine::rights::how_to_allow_mounts;
@@ -25,10 +28,26 @@ use crate::spawn::landlock;
 
 /// The kernel's file systems, which hold the devices and the shared memory.
 const SYSTEM_DIRS: [&str; 3] = ["/dev", "/proc", "/sys"];
-/// The caches of libraries in a home directory.
-const HOME_CACHES: [&str; 4] = [".cache", ".keras", ".nv", ".triton"];
+/// The folders of libraries in a home directory, and the variables that move them.
+const HOME_FOLDERS: [(&str, &str); 8] = [
+    (".cache", "XDG_CACHE_HOME"),
+    (".config", "XDG_CONFIG_HOME"),
+    (".cupy", "CUPY_CACHE_DIR"),
+    (".keras", "KERAS_HOME"),
+    (".local/share/wandb", "WANDB_DATA_DIR"),
+    (".nv", "CUDA_CACHE_PATH"),
+    (".triton", "TRITON_HOME"),
+    ("tensorflow_datasets", "TFDS_DATA_DIR"),
+];
 /// The variables that name a cache or a temporary directory, besides those with `_CACHE`.
-const CACHE_VARIABLES: [&str; 4] = ["HF_HOME", "TMPDIR", "TORCH_EXTENSIONS_DIR", "TORCH_HOME"];
+const CACHE_VARIABLES: [&str; 2] = ["TMPDIR", "TORCH_EXTENSIONS_DIR"];
+/// The caches in the folders that these variables name. Users keep results there too.
+const CACHES_BELOW: [(&str, &[&str]); 2] = [
+    ("HF_HOME", &["assets", "datasets", "evaluate", "hub", "metrics", "modules", "xet"]),
+    ("TORCH_HOME", &["hub"]),
+];
+/// The folder in a replica's directory that stands in for the missing [`HOME_FOLDERS`].
+const OWN_HOME_DIR: &str = "home-folders";
 
 /// The paths to which a repetition can write.
 #[derive(Debug)]
@@ -37,6 +56,11 @@ pub(crate) struct Protection {
     writable: Vec<PathBuf>,
     /// The entries of the machine's temporary directories that the job names. They may be results.
     named: Vec<PathBuf>,
+    /// The paths that stay read-only within a writable one, without links.
+    kept: Vec<PathBuf>,
+    results: Results,
+    /// The value of `TMPDIR`.
+    tmp: Option<PathBuf>,
 }
 
 impl Protection {
@@ -50,17 +74,36 @@ impl Protection {
         let shares: Vec<PathBuf> = options.shares().map(PathBuf::from).collect();
         let mut writable = restrict_volumes(launch, &shares);
         writable.extend(shares);
-        writable.extend(SYSTEM_DIRS.into_iter().chain(ALWAYS_VISIBLE).map(PathBuf::from));
-        writable.extend(caches(launch, scratch));
-        writable.extend(crate::kernels::cache_of(directory));
-
         let copies = launch.spec.submit_dir.as_deref().and_then(|copy| Path::new(copy).parent());
         let copies = launch.spec.role.pod.options().folder().and(copies);
         let own = [Some(directory), copies, launch.log.file.parent()];
         writable.extend(own.into_iter().flatten().map(Path::to_owned));
+        let granted = Vec::from_iter(writable.iter().flat_map(fs::canonicalize));
+
+        replace_missing_home_folders(launch, directory);
+        let caches = caches(launch, scratch);
+        // The outputs of a run in a cache, or of one that was not observed, are not known.
+        let mut kept = Vec::new();
+        for cache in caches.iter().filter_map(|cache| cache.to_str()) {
+            let paths = named_below(launch, cache).map(|inside| Path::new(cache).join(inside));
+            kept.extend(paths.flat_map(fs::canonicalize));
+        }
+        writable.extend(caches);
+        writable.extend(SYSTEM_DIRS.into_iter().chain(ALWAYS_VISIBLE).map(PathBuf::from));
+        writable.extend(crate::kernels::cache_of(directory));
+
+        let real = Vec::from_iter(writable.iter().flat_map(fs::canonicalize));
+        let results = Results::find(launch, directory, &granted, &real);
+        kept.extend(results.paths.iter().cloned());
+        kept.retain(|path| {
+            !real.contains(path) && !granted.iter().any(|granted| path.starts_with(granted))
+        });
 
         let named = scratch.visible.iter().filter(|path| !writable.contains(path));
-        Some(Self { named: named.flat_map(fs::canonicalize).collect(), writable })
+        let named = named.flat_map(fs::canonicalize).collect();
+        let tmp = variables(launch).into_iter().rfind(|(name, _)| name == "TMPDIR");
+        let tmp = tmp.and_then(|(_, path)| fs::canonicalize(path).ok());
+        Some(Self { writable, named, kept, results, tmp })
     }
 
     /// Returns the writable paths that exist, without links.
@@ -73,8 +116,11 @@ impl Protection {
     pub(super) fn mount(&self) -> Result<(), Failure> {
         let failed = |path: &Path| format!("cannot protect {} from the repetition", path.display());
         let in_memory = self.named.iter().filter(|path| path.starts_with(SHARED_MEMORY));
-        let mut rules = BTreeMap::from_iter(in_memory.map(|path| (path.clone(), false)));
-        rules.extend(self.writable().map(|path| (path, true)));
+        let writable = Vec::from_iter(self.writable());
+        let exposed =
+            self.kept.iter().filter(|path| writable.iter().any(|it| path.starts_with(it)));
+        let mut rules = BTreeMap::from_iter(in_memory.chain(exposed).map(|it| (it.clone(), false)));
+        rules.extend(writable.into_iter().map(|path| (path, true)));
 
         // Only a whole mount can be read-only.
         let points = mount_points().or_transient(failed(Path::new("/")))?;
@@ -94,12 +140,15 @@ impl Protection {
                 restricted => restricted.or_transient(failed(&point))?,
             }
         }
-        Ok(())
+        self.results.hide()
     }
 
-    /// Whether `/tmp` is writable under Landlock, which cannot protect a part of a directory.
+    /// Whether the temporary directories are writable under Landlock, which cannot protect a part
+    /// of a directory.
     pub(crate) fn allows_machine_tmp(&self) -> bool {
-        !self.named.iter().any(|path| path.starts_with(TMP_DIR))
+        let has_results = |tmp: &PathBuf| self.kept.iter().any(|path| path.starts_with(tmp));
+        !self.named.iter().chain(&self.kept).any(|path| path.starts_with(TMP_DIR))
+            && !self.tmp.iter().any(has_results)
     }
 
     /// Returns the Landlock rules for a node that cannot mount. `reason` says why it cannot.
@@ -113,8 +162,22 @@ impl Protection {
                 how_to_allow_mounts()
             ))
         };
-        landlock::ruleset(self.writable().chain(tmp)).map_err(refusal)
+        let writable = self.writable().flat_map(|path| without(path, &self.kept));
+        landlock::ruleset(writable.chain(tmp)).map_err(refusal)
     }
+}
+
+/// Returns the largest parts of a path that contain none of the `kept` paths.
+fn without(path: PathBuf, kept: &[PathBuf]) -> Vec<PathBuf> {
+    if !kept.iter().any(|kept| kept.starts_with(&path)) {
+        return vec![path];
+    }
+    // The entries of the machine's temporary directories belong to other programs.
+    if kept.contains(&path) || [TMP_DIR, SHARED_MEMORY].map(Path::new).contains(&&*path) {
+        return Vec::new();
+    }
+    let entries = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
+    entries.filter(|entry| !entry.is_symlink()).flat_map(|entry| without(entry, kept)).collect()
 }
 
 /// Makes the mounts read-only whose files outlive the job, unless they are among the `shares`.
@@ -152,9 +215,8 @@ fn restrict_volumes(launch: &mut Launch, shares: &[PathBuf]) -> Vec<PathBuf> {
     writable
 }
 
-/// Returns the caches of the job's libraries, except those that contain its home, its project or a
-/// temporary path that it names.
-fn caches(launch: &Launch, scratch: &Scratch) -> Vec<PathBuf> {
+/// Returns the variables of the node and of all containers.
+fn variables(launch: &Launch) -> Vec<(String, String)> {
     let node = &launch.node;
     let pod = &launch.spec.role.pod;
     let mut variables = [&node.portable, &node.host, &node.inherited].map(Vec::as_slice).concat();
@@ -163,15 +225,43 @@ fn caches(launch: &Launch, scratch: &Scratch) -> Vec<PathBuf> {
             variables.push((variable.name.clone(), value.clone()));
         }
     }
+    variables
+}
 
-    let home = value_of(&variables, "HOME").map(Path::new);
-    let mut caches =
-        Vec::from_iter(home.iter().flat_map(|it| HOME_CACHES.map(|name| it.join(name))));
+/// Points libraries to the replica's `directory` for the folders that they cannot create at home.
+fn replace_missing_home_folders(launch: &mut Launch, directory: &Path) {
+    let variables = variables(launch);
+    let Some(home) = value_of(&variables, "HOME") else { return };
+    for (folder, variable) in HOME_FOLDERS {
+        let own = directory.join(OWN_HOME_DIR).join(folder);
+        if value_of(&variables, variable).is_none()
+            && !Path::new(home).join(folder).exists()
+            && fs::create_dir_all(&own).is_ok()
+        {
+            launch.node.portable.push((variable.into(), own.display().to_string()));
+        }
+    }
+}
+
+/// Returns the caches of the job's libraries, except those that contain its home, its project or a
+/// temporary path that it names.
+fn caches(launch: &Launch, scratch: &Scratch) -> Vec<PathBuf> {
+    let pod = &launch.spec.role.pod;
+    let variables = variables(launch);
+    let mut caches = Vec::new();
     for (name, value) in &variables {
-        if name.contains("_CACHE") || CACHE_VARIABLES.contains(&name.as_str()) {
+        let name = name.as_str();
+        let moves_home_folder = HOME_FOLDERS.iter().any(|(_, variable)| *variable == name);
+        if let Some((_, folders)) = CACHES_BELOW.iter().find(|(variable, _)| *variable == name) {
+            caches.extend(folders.iter().map(|folder| Path::new(value).join(folder)));
+        } else if name.contains("_CACHE") || CACHE_VARIABLES.contains(&name) || moves_home_folder {
             caches.push(value.into());
         }
     }
+
+    let home = value_of(&variables, "HOME").map(Path::new);
+    let at_home = home.iter().flat_map(|home| HOME_FOLDERS.map(|(name, _)| home.join(name)));
+    caches.extend(at_home.filter(|folder| folder.exists()));
 
     let kept = [home, pod.options().original_folder().map(Path::new)];
     caches.retain(|it| it.is_absolute() && !kept.iter().flatten().any(|kept| kept.starts_with(it)));
@@ -181,7 +271,26 @@ fn caches(launch: &Launch, scratch: &Scratch) -> Vec<PathBuf> {
     });
     for cache in &caches {
         // The program could not create it. If this fails, it has no such cache.
-        let _ = fs::create_dir(cache);
+        let _ = fs::create_dir_all(cache);
     }
     caches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn landlock_gets_the_parts_of_a_cache_that_have_no_results() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        for name in ["hub", "runs/out", "runs/locks"] {
+            fs::create_dir_all(path(name)).unwrap();
+        }
+        std::os::unix::fs::symlink("runs", path("link")).unwrap();
+
+        let mut writable = without(folder.path().to_owned(), &[path("runs/out")]);
+        writable.sort();
+        assert_eq!(writable, ["hub", "runs/locks"].map(path));
+    }
 }
