@@ -120,11 +120,6 @@ impl Layout {
         Trash::new(self.root(kind).join(TRASH_DIR))
     }
 
-    /// Prepares the deletion of a job's folder, in which an overlay may be mounted.
-    fn release_copy(&self, job: &str) -> io::Result<()> {
-        muster_files::release_copy(self.data(), &muster_model::Uid(job.to_owned()))
-    }
-
     /// Moves a directory to the trash. The logs of a job go with its outputs.
     fn discard(&self, data: &wire::DataName) -> io::Result<Vec<Discarded>> {
         let kind = kind_of(&data.kind)?;
@@ -132,7 +127,8 @@ impl Layout {
         let parts = if kind == DataKind::Outputs { &[kind, DataKind::Logs][..] } else { &[kind] };
 
         if kind == DataKind::Outputs {
-            self.release_copy(name)?;
+            // An overlay may be mounted in the folder.
+            muster_files::release_copy(self.data(), &muster_model::Uid(name.to_owned()))?;
         }
 
         let mut taken = Vec::new();

@@ -10,6 +10,7 @@ mod downloads;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use muster_model::data::{ClaimInputs, DataKind};
 use muster_model::{Generation, Uid};
 use muster_proto::v1 as wire;
 use parking_lot::Mutex;
-use rustix::fs::{CWD, Mode, OFlags};
+use rustix::fs::CWD;
 use tokio::task::spawn_blocking;
 
 use super::{DataTree, NodeData, checked, open_directory, path_in};
@@ -173,7 +174,8 @@ impl Rule<'_> {
                 return Ok(());
             }
             let may_be_equal = new.is_file() && new.len() == old.len();
-            if old.is_file() && !(may_be_equal && digest(&source)? == digest(&target)?) {
+            let digest = |it: &File| Digest::of_reader(tree::open_file(it.as_fd(), name.as_ref())?);
+            if old.is_file() && !(may_be_equal && digest(from)? == digest(to)?) {
                 let inside = path.parent().and_then(|it| it.strip_prefix(self.claim).ok());
                 let directory = self.create_kept(inside.unwrap_or(Path::new("")))?;
                 fs::rename(&target, path_in(&directory, "").join(name))?;
@@ -211,12 +213,6 @@ impl Rule<'_> {
         }
         Ok(directory)
     }
-}
-
-/// A job may have put a link or a FIFO in the file's place.
-fn digest(path: &Path) -> io::Result<Digest> {
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    Digest::of_reader(File::from(rustix::fs::open(path, flags, Mode::empty())?))
 }
 
 #[cfg(test)]

@@ -165,19 +165,6 @@ fn moved_files_never_replace_those_of_the_node() {
 }
 
 #[test]
-fn moved_outputs_do_not_replace_the_folder_of_a_running_job() {
-    let (root, data) = node();
-    write(&root, "folders/job/copy/project/train.py", 1);
-    write(&root, "replicas/job-0-a1g1/launch.json", 1);
-    write(&root, "arrival/outputs/copy/project/model", 1);
-    let tree = DataTree::from(name(DataKind::Outputs, "team", "job"));
-
-    let request = wire::DataTransfer::default();
-    assert!(data.layout.place(&root.path().join("arrival"), &tree, &request).is_err());
-    assert!(root.path().join("folders/job/copy/project/train.py").exists());
-}
-
-#[test]
 fn a_claim_is_not_sent_to_a_node_that_has_the_same_directory() {
     let (root, data) = node();
     let tree = DataTree::from(name(DataKind::Claim, "team", "results"));

@@ -195,7 +195,7 @@ impl NodeData {
 
         let finish = move || {
             let place = || {
-                if kind == DataKind::Outputs && request.may_nest {
+                if kind == DataKind::Outputs {
                     return self.layout.join_outputs(&arrival, &tree.name, &request, &*runtime);
                 }
                 if kind == DataKind::Logs {
@@ -283,7 +283,7 @@ impl Layout {
         Ok(())
     }
 
-    /// Moves the files that have arrived to their place. It never replaces other files.
+    /// Moves a claim or a home that has arrived to its place. It never replaces other files.
     pub(super) fn place(
         &self,
         arrival: &Path,
@@ -294,9 +294,6 @@ impl Layout {
         let parent = self.create_parent(kind, &tree.namespace, request.group)?;
         let files = arrival.join(kind.as_str());
         let target = path_in(&parent, &tree.name);
-        if kind == DataKind::Outputs {
-            self.make_room_for_outputs(arrival, &tree.name)?;
-        }
 
         let placed = if request.may_nest && target.exists() {
             nest(&files, &open_directory(&parent, Path::new(&tree.name))?, &request.source_node)
@@ -350,6 +347,9 @@ impl Layout {
         request: &wire::DataTransfer,
         runtime: &dyn Runtime,
     ) -> io::Result<()> {
+        if !request.may_nest && self.parent(DataKind::Outputs, "")?.join(job).exists() {
+            return Err(self.occupied());
+        }
         self.place_logs_and_account(arrival, job)?;
         runtime.take_over(&MovedOutputs {
             job: &Uid(job.to_owned()),
@@ -358,21 +358,6 @@ impl Layout {
             submit_dir: request.submit_dir.as_deref(),
         })?;
         muster_disk::sync_file_system(self.data())
-    }
-
-    /// Drops a copy of a job's folder that has no outputs.
-    fn make_room_for_outputs(&self, arrival: &Path, job: &str) -> io::Result<()> {
-        let own = self.parent(DataKind::Outputs, "")?.join(job);
-        if own.exists() {
-            // The job may have been placed here since the move started. A copy gets its name last.
-            let is_in_use = self.active_jobs()?.contains(job) || !own.join("name").exists();
-            if is_in_use || self.has_outputs(&own) {
-                return Err(self.occupied());
-            }
-            self.release_copy(job)?;
-            self.trash(DataKind::Outputs).discard(&own)?;
-        }
-        self.place_logs_and_account(arrival, job)
     }
 
     fn place_logs_and_account(&self, arrival: &Path, job: &str) -> io::Result<()> {
