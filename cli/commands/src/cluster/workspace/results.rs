@@ -1,8 +1,8 @@
 //! Keeps the results of earlier runs out of a snapshot, so that no program resumes from them.
 //!
 //! The coordinator knows which files the runs in a folder have written, and their nodes know those
-//! that the user may have fetched into it. Such a file is sent if git tracks it, if it is a program,
-//! or if the new command names it. Otherwise:
+//! that the user may have fetched into it. Such a file is sent if git tracks it, if it is a
+//! program, or if the new command names it. Otherwise:
 //!
 //! | its writer | the file is |
 //! |---|---|
