@@ -174,15 +174,21 @@ fn the_shards_of_a_stopped_gang_are_gathered_before_the_next_job_starts() {
     assert_eq!(logs.matches("sees 0 1").count(), 2, "{logs}{description}");
 }
 
-/// Stops a gang that has saved a shard on each node. Returns the machine of rank 1.
-fn leave_shards(cluster: &TeamCluster) -> usize {
+/// Starts a gang that saves a shard on each node. Returns the machine of rank 1.
+fn save_shards(cluster: &TeamCluster) -> usize {
     prepare(cluster);
     start_script(cluster, "first", "echo $RANK >shard-$RANK; echo has saved; sleep 1000");
     cluster.wait_for_logs("first", "has saved", 2);
-    run(cluster, "suspend first");
-    cluster.wait_for_phase("first", "Suspended");
     let has_shard = |machine: &usize| files_on(cluster, *machine) == "./shard-1\n";
     TeamCluster::NODES.into_iter().find(has_shard).expect("rank 1 has its own node")
+}
+
+/// Like [`save_shards`], and stops the gang.
+fn leave_shards(cluster: &TeamCluster) -> usize {
+    let further = save_shards(cluster);
+    run(cluster, "suspend first");
+    cluster.wait_for_phase("first", "Suspended");
+    further
 }
 
 fn wait_for_all_shards(cluster: &TeamCluster, further: usize) {
@@ -198,6 +204,15 @@ fn wait_for_all_shards(cluster: &TeamCluster, further: usize) {
 fn the_shards_of_a_stopped_gang_are_gathered_when_it_is_deleted() {
     let Some(cluster) = TeamCluster::up() else { return };
     let further = leave_shards(&cluster);
+    run(&cluster, "delete first");
+    wait_for_all_shards(&cluster, further);
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn the_shards_of_a_running_gang_are_gathered_when_it_is_deleted() {
+    let Some(cluster) = TeamCluster::up() else { return };
+    let further = save_shards(&cluster);
     run(&cluster, "delete first");
     wait_for_all_shards(&cluster, further);
 }

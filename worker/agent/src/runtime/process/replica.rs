@@ -145,7 +145,10 @@ impl Replica {
             }
             Origin::Ended(_) => None,
         };
-        let end = SystemTime::now();
+        // Once the exit is reported, the job may be deleted, and only ended jobs are gathered.
+        if let Some(job) = &job_with_claims {
+            self.shared.files.record_end_of_claims(job, self.key, SystemTime::now()).await;
+        }
         let has_succeeded =
             exit.as_ref().is_some_and(|it| it.status.is_success() && !it.after_stop);
         if let Some(exit) = exit {
@@ -157,12 +160,9 @@ impl Replica {
             self.shared.devices().free(self.key);
             self.shared.emit_exit(self.key, &self.ended, exit).await;
         }
-        if let Some(job) = job_with_claims {
-            self.shared.files.record_end_of_claims(&job, self.key, end).await;
-            // After another end the gang may restart, which must not wait for this.
-            if has_succeeded {
-                Box::pin(self.shared.files.hand_in_claims(&job)).await;
-            }
+        // After another end the gang may restart, which must not wait for this.
+        if has_succeeded && let Some(job) = job_with_claims {
+            Box::pin(self.shared.files.hand_in_claims(&job)).await;
         }
         reap(self.exiting_shim.take()).await;
         let removed = self.orders.wait_for(|orders| orders.remove).await.is_ok();
