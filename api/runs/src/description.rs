@@ -125,7 +125,10 @@ fn output_line(Entry { output, custody }: &Entry) -> String {
         Some(target) => format!("link to {target}"),
         None => muster_disk::human_size(output.size),
     }];
-    facts.extend(output.files.map(|files| format!("{files} files")));
+    facts.extend(output.files.map(|files| match files {
+        1 => "1 file".to_owned(),
+        _ => format!("{files} files"),
+    }));
     facts.extend((!output.writer.is_own()).then(|| "perhaps not by this run".to_owned()));
     let custody = match custody {
         Custody::Kept => "kept",

@@ -37,8 +37,8 @@ const JOB_ANNOTATIONS: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
 ];
 
-/// An agent of 0.7 would let a repetition write everywhere. It expects an object in this annotation,
-/// and so refuses the job with this text. Later agents ignore it.
+/// An agent of 0.7 would let a repetition write everywhere. It expects an object in this
+/// annotation, and so refuses the job with this text. Later agents ignore it.
 const REFUSAL_BY_OLD_AGENTS: (&str, &str) =
     ("runs.muster.dev/originals", r#""upgrade this node's agent to repeat a run""#);
 
@@ -85,7 +85,7 @@ pub fn build(
     let installation =
         Installation::choose(record, flags, has_own_environment, &mut unrecorded, &mut problems);
     // Whoever gives a volume again means it.
-    let mounts = items(&added["spec"]["containers"][0]["volumeMounts"]);
+    let mounts = container_items(&added, "volumeMounts");
     let targets = mounts.filter_map(|mount| mount["mountPath"].as_str().map(Into::into));
     let shares = Vec::from_iter(shares.iter().map(|path| path.to_string_lossy()).chain(targets));
     let shares = shares.join("\n");
@@ -118,9 +118,8 @@ pub fn build(
         // A Pod is its own template.
         for_each_template(&mut manifest, &mut |template| changes.apply(template));
     }
-    if let Some(line) = manifest["spec"]["entrypoint"].as_str() {
-        let line = format!("{line} {}", shell_line(&flags.command));
-        manifest["spec"]["entrypoint"] = line.trim_end().into();
+    if let Some(Value::String(line)) = manifest.pointer_mut("/spec/entrypoint") {
+        *line = format!("{line} {}", shell_line(&flags.command)).trim_end().into();
     } else if !flags.command.is_empty() && !changes.has_added_arguments {
         changes.problems.push(format!("{} has no command that takes arguments", record.name));
     }
@@ -179,8 +178,9 @@ fn start_in(directory: &Path, template: &mut Value) {
     for field in ["initContainers", "containers"] {
         edit_list(&mut template["spec"], field, |containers| {
             for container in containers {
-                let start = directory.join(container["workingDir"].as_str().unwrap_or_default());
-                container["workingDir"] = start.components().as_path().to_string_lossy().into();
+                let working_dir = &mut container["workingDir"];
+                let start = directory.join(working_dir.as_str().unwrap_or_default());
+                *working_dir = start.components().as_path().to_string_lossy().into();
             }
         });
     }
@@ -208,6 +208,14 @@ fn remove(value: &mut Value, pointer: &str, names: &[&str]) {
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
+}
+
+/// Returns the items of a list in the first container of a template.
+fn container_items<'v>(
+    template: &'v Value,
+    field: &str,
+) -> impl Iterator<Item = &'v Value> + use<'v> {
+    items(&template["spec"]["containers"][0][field])
 }
 
 /// Changes a list that may be absent.
@@ -307,7 +315,7 @@ impl Changes<'_> {
         edit_list(container, "envFrom", |sources| {
             // It belongs to the earlier job, and perhaps to another user.
             sources.retain(|it| !it["secretRef"]["name"].as_str().is_some_and(is_own_secret));
-            sources.extend(items(&self.added["spec"]["containers"][0]["envFrom"]).cloned());
+            sources.extend(container_items(&self.added, "envFrom").cloned());
         });
     }
 
@@ -328,10 +336,12 @@ impl Changes<'_> {
         let mut mounts = Vec::new();
         for target in self.record.mounts.keys() {
             match target.strip_suffix("-initializer") {
-                Some(content) if spec["initializer"][content]["storageUri"].is_string() => {
-                    spec["initializer"][content]["storageUri"] = self.address_at(target).into();
+                Some(content) => {
+                    let uri = spec.pointer_mut(&format!("/initializer/{content}/storageUri"));
+                    if let Some(uri) = uri.filter(|uri| uri.is_string()) {
+                        *uri = self.address_at(target).into();
+                    }
                 }
-                Some(_) => {}
                 None => mounts.push(target.clone()),
             }
         }
@@ -408,7 +418,7 @@ impl Changes<'_> {
 
     /// Whether `--volume` mounts something at this path.
     fn replaces(&self, target: &str) -> bool {
-        let mut volumes = items(&self.added["spec"]["containers"][0]["volumeMounts"]);
+        let mut volumes = container_items(&self.added, "volumeMounts");
         let target = Path::new(target);
         volumes.any(|mount| mount["mountPath"].as_str().map(Path::new) == Some(target))
             || mounts_of(&self.added).iter().any(|mount| Path::new(mount.target) == target)
@@ -459,7 +469,7 @@ impl Changes<'_> {
         let added = &self.added["spec"];
         edit_list(&mut pod["containers"][main], "volumeMounts", |mounts| {
             mounts.retain(|it| !it["mountPath"].as_str().is_some_and(|path| self.replaces(path)));
-            mounts.extend(items(&added["containers"][0]["volumeMounts"]).map(renamed));
+            mounts.extend(container_items(&self.added, "volumeMounts").map(renamed));
         });
 
         let containers = items(&pod["containers"]).chain(items(&pod["initContainers"]));

@@ -7,7 +7,10 @@
 //! A deleted job whose ranks are still stopping gives up its name in the same way, but only when a
 //! new job needs it: clients wait for the name to disappear to learn that the ranks have stopped.
 
-use muster_model::{GangPhase, JobId, JobKey, JobPhase, MetaField, ObjectMeta, Reason, RunNumber};
+use muster_model::{
+    GangPhase, JobId, JobKey, JobName, JobPhase, MetaField, Namespace, ObjectMeta, Reason,
+    RunNumber,
+};
 
 use crate::command::Accepted;
 use crate::data::DataKey;
@@ -49,6 +52,12 @@ impl State {
         self.job_key(id).is_some_and(JobKey::is_earlier_run)
     }
 
+    /// Returns the number of the last earlier run of a name.
+    pub fn last_earlier_run(&self, namespace: &Namespace, name: &JobName) -> Option<RunNumber> {
+        let runs = self.indexes().earlier_runs.get(&(namespace.clone(), name.clone()))?;
+        runs.get_max().map(|(last, _)| *last)
+    }
+
     /// The number of earlier runs in all namespaces.
     pub fn earlier_run_count(&self) -> usize {
         self.indexes().usage.values().map(|usage| usage.earlier_runs).sum()
@@ -83,8 +92,7 @@ impl State {
 
     /// Returns the number of a new job, or `None` if its name has no earlier runs.
     fn next_run(&self, key: &JobKey) -> Option<RunNumber> {
-        let runs = self.indexes().earlier_runs.get(&(key.namespace.clone(), key.name.clone()))?;
-        runs.get_max().map(|(last, _)| RunNumber(last.0 + 1))
+        self.last_earlier_run(&key.namespace, &key.name).map(|last| RunNumber(last.0 + 1))
     }
 }
 

@@ -29,7 +29,10 @@ use super::pod_list::PodList;
 use super::selection::{Selection, job_reference};
 
 /// Says what to do about a name that no job has.
-fn advice_for(state: &State, namespace: &str, name: &str) -> String {
+fn advice_for(state: &State, namespace: &Namespace, name: &JobName) -> String {
+    let earlier = state.last_earlier_run(namespace, name).map(|number| name.with_run(number));
+    let namespace = namespace.as_str();
+    let name = name.as_str();
     let exists = |resource: &str| {
         let key =
             ObjectKey { resource: resource.into(), namespace: namespace.into(), name: name.into() };
@@ -54,6 +57,8 @@ fn advice_for(state: &State, namespace: &str, name: &str) -> String {
             )
         });
         format!("{}`muster get runs` lists the runs that are kept", current.unwrap_or_default())
+    } else if let Some(run) = earlier {
+        format!("its last run is kept as {run}")
     } else {
         format!("`muster get -n {namespace}` lists the jobs there")
     }
@@ -449,8 +454,7 @@ impl ApiContext {
                 Err(status_of(&DriverError::Rejected(Reason::JobNotFound { job })))
             }
             (0, ..) => {
-                let namespace = namespace.to_string();
-                let name = name.to_string();
+                let namespace = namespace.clone();
                 let missing = format!("job {name} not found in namespace {namespace}");
                 let advice = self.read(move |state| advice_for(state, &namespace, &name)).await?;
                 Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, format!("{missing}; {advice}")))

@@ -76,6 +76,7 @@ open(f'{out}/1.pt', 'w').write('own')";
 
         let repeated = muster(&project, "run --from fit");
         assert_eq!(repeated.code, 1, "{variable}: {repeated:#?}");
+        assert!(repeated.stderr.contains("writable with --share"), "{variable}: {repeated:#?}");
         assert_eq!(fs::read_to_string(scratch.join("out/1.pt")).unwrap(), "later", "{variable}");
         // Only mounts can hide a file, and the outputs below `HF_HOME` are not recorded.
         if variable == "TMPDIR" && rustix::process::geteuid().is_root() {

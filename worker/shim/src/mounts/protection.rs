@@ -28,10 +28,13 @@ use crate::spawn::landlock;
 
 /// The kernel's file systems, which hold the devices and the shared memory.
 const SYSTEM_DIRS: [&str; 3] = ["/dev", "/proc", "/sys"];
-/// The folders of libraries in a home directory, and the variables that move them.
-const HOME_FOLDERS: [(&str, &str); 8] = [
+/// The folders of libraries in a home directory, and the variables that move them. The rest of
+/// `.config` has the user's credentials and services.
+const HOME_FOLDERS: [(&str, &str); 10] = [
     (".cache", "XDG_CACHE_HOME"),
-    (".config", "XDG_CONFIG_HOME"),
+    (".config/Ultralytics", "YOLO_CONFIG_DIR"),
+    (".config/matplotlib", "MPLCONFIGDIR"),
+    (".config/wandb", "WANDB_CONFIG_DIR"),
     (".cupy", "CUPY_CACHE_DIR"),
     (".keras", "KERAS_HOME"),
     (".local/share/wandb", "WANDB_DATA_DIR"),

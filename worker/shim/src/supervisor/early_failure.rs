@@ -7,10 +7,22 @@ use crate::curves::Recorder;
 
 impl Supervisor {
     /// Names the option for a program that cannot run as a rank of torchrun: one that has failed
-    /// before its first step, or whose processes have never met in the gang's store.
+    /// before its first step, or whose processes have never met in the gang's store. A
+    /// repetition has the processes of its run, so a denied write is the likelier cause there.
     pub(super) fn explain_default_processes(&mut self, status: &ExitStatus, is_store_unused: bool) {
         let is_first_start = self.launch.spec.fence.generation == Generation(1);
         if !is_first_start || !matches!(status, ExitStatus::Code(_)) {
+            return;
+        }
+        if self.launch.spec.role.pod.options().protects_original() {
+            if !status.is_success() {
+                self.control.notice(
+                    "a repetition cannot write outside its workspace, caches and temporary files; \
+                     if the program has failed for that reason, make the path writable with \
+                     --share PATH"
+                        .to_owned(),
+                );
+            }
             return;
         }
         let Some(processes) = self.default_processes() else { return };

@@ -146,8 +146,10 @@ pub(super) fn warn_of_missing_project(file: &Path, spec: &Value) -> Result<(), F
 
 /// Returns whether any step of a run's `spec` starts in a copy of the project.
 pub(super) fn has_snapshot(spec: &Value) -> bool {
-    let executors = &spec["platformSpec"]["platforms"]["kubernetes"]["deploymentSpec"]["executors"];
-    fields(executors)
+    let executors = spec.pointer("/platformSpec/platforms/kubernetes/deploymentSpec/executors");
+    executors
+        .into_iter()
+        .flat_map(fields)
         .any(|(_, settings)| settings["podMetadata"]["annotations"][FOLDER].is_string())
 }
 

@@ -1,8 +1,9 @@
 //! `muster run --resume`: continues an earlier run from its checkpoints, with the present program
 //! and options.
 //!
-//! The earlier job is updated and runs again, or a new job starts from its files, of which the earlier
-//! run keeps its own versions. Either way, only one job ever writes to a checkpoint folder.
+//! The earlier job is updated and runs again, or a new job starts from its files, of which the
+//! earlier run keeps its own versions. Either way, only one job ever writes to a checkpoint
+//! folder.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
