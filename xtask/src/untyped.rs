@@ -31,7 +31,7 @@ const HABITS: [Habit; 3] = [
     },
     Habit {
         name: "failed reads taken as empty",
-        limit: 71,
+        limit: 70,
         pattern: r"(?x) (read|read_dir|read_to_string|from_str|from_slice|from_value) (::<[^(]*>)?
             \( ([^();] | \( ([^();] | \([^();]*\))* \))* \)
             ([[:space:])] | \.await | \.ok\(\))*
