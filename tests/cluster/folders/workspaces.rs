@@ -258,11 +258,12 @@ fn a_repeated_upload_sends_only_the_files_that_differ() {
 #[test]
 #[ignore = "verify: starts daemons"]
 fn agents_without_tls_merge_their_copies_before_a_restart() {
-    let instance = Instance::up();
+    // Only an agent with a cut-off listens for other agents.
+    let instance = Instance::up_with(&["--cut-off-after=60s"]);
     let mut second = Instance::new();
     second.servers = Some(instance.server());
     second.token = Some(instance.data().join("token"));
-    second.flags = vec!["--node-name=second".into()];
+    second.flags = vec!["--node-name=second".into(), "--cut-off-after=60s".into()];
     second.start(Role::Agent);
     until("both agents are connected", || (instance.sessions()? == 2).then_some(()));
     until("both nodes are registered", || {

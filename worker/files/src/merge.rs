@@ -146,9 +146,9 @@ pub(crate) async fn run(
             cause: Some(StartFailure::CheckpointsNotHandedOver),
             ..Failure::transient(error.to_string())
         },
-        Error::Impossible(_) => Failure::transient(format!(
-            "its ranks would start from different files, because {error}. Write checkpoints to a \
-             volume that all nodes share, or use muster.checkpoint()"
+        Error::Impossible(_) => Failure::permanent(format!(
+            "its ranks would start from different files, because {error}. Start the agents with a \
+             --cut-off-after and resume the job, or use `--workspace shared`"
         )),
         _ => Failure::transient(format!(
             "the files that the job has written cannot be copied to node {}: {error}",

@@ -30,7 +30,7 @@ use crate::shared::Shared;
 /// The record with the start after which each node's files were last gathered.
 const GATHERED_FILE: &str = "gathered.json";
 /// Longer than a tick of the clock that files get their times from.
-const TICK: Duration = Duration::from_millis(20);
+const FILE_CLOCK_TICK: Duration = Duration::from_millis(20);
 
 /// Asks the nodes of a job's claims to gather its files from this one.
 pub(crate) async fn hand_in(shared: &Arc<Shared>, job: &Uid) {
@@ -140,7 +140,7 @@ pub(super) async fn before_start(shared: &Arc<Shared>, spec: &LaunchSpec, claim:
     }
     if !users.is_empty() {
         // The files that have just arrived must not count as the new job's.
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(FILE_CLOCK_TICK).await;
     }
 }
 
