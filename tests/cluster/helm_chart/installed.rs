@@ -228,7 +228,7 @@ fn jobs_get_images_accounts_and_limits(release: &Release) {
     release.muster("run --image /shared/image.tar -- sh inspect.sh").ok();
 
     release.write("steal.sh", "cat /etc/muster/join/token");
-    let stolen = release.muster("run --max-restarts 0 --image ubuntu -- sh steal.sh");
+    let stolen = release.muster("run --max-restarts 0 --no-install -- sh steal.sh");
     assert!(format!("{stolen:?}").contains("Permission denied"), "{stolen:?}");
 
     release.write("greedy.py", "print(len(b'x' * 500_000_000))");
@@ -307,8 +307,7 @@ fn an_upgrade_adds_unprivileged_agents(release: &mut Release) {
 
     release.write("who.sh", "id -u");
     let selector = "kubernetes.io/hostname=muster-plain-0";
-    let ran =
-        release.muster(&format!("run --node-selector {selector} --image ubuntu -- sh who.sh"));
+    let ran = release.muster(&format!("run --node-selector {selector} --no-install -- sh who.sh"));
     assert!(ran.ok().stdout.contains("65532"));
     let node = release.muster("get node muster-plain-0 -o json").ok().json();
     assert_eq!(node["metadata"]["labels"]["muster.dev/containers"], "false");

@@ -66,7 +66,9 @@ fn machines_join_and_are_upgraded_and_each_bad_one_gets_its_own_error() {
         ("boss@gpu2", "Joined"),
     ];
     let hosts = expected.map(|(host, _)| host).join(" ");
-    let added = owner(&format!("nodes add -o json {hosts} -- --allow-other-users"));
+    // An agent that ssh starts does not inherit the test's variables.
+    let options = "--allow-other-users --runtime process";
+    let added = owner(&format!("nodes add -o json {hosts} -- {options}"));
     assert_eq!(added.code, 3, "{added:#?}");
     for (position, (_, text)) in expected.iter().enumerate() {
         assert!(added.json()[position].to_string().contains(text), "{text}: {added:#?}");
