@@ -45,7 +45,11 @@ pub(crate) fn versions_at_risk(
 
     access_files(rights, || {
         let places = Places::find(&folder, copy);
-        let record = Record::read(&logs)?;
+        let record = match Record::read(&logs) {
+            // The previous generation ran as another account. The search below finds its files.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
+            record => record?,
+        };
         let outputs = record.iter().flat_map(|record| &record.outputs);
         let files = outputs.filter(|it| it.files.is_none() && it.writer != Writer::Contested);
         let mut names = BTreeSet::from_iter(files.map(|output| decode(&output.path)));
