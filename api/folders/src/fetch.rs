@@ -130,7 +130,11 @@ pub async fn fetch(
 
 async fn find_missing(store: &Store, folder: Digest) -> Result<Vec<Digest>, Error> {
     let store = store.clone();
-    let missing = spawn_blocking(move || store.missing(folder)).await;
+    let find = move || {
+        store.add_if_empty(folder)?;
+        store.missing(folder)
+    };
+    let missing = spawn_blocking(find).await;
     missing.unwrap_or(Err(Error::Protocol("listing the missing parts of a folder has failed")))
 }
 

@@ -181,6 +181,18 @@ impl Store {
         Ok(missing)
     }
 
+    /// Stores the list of `folder` if that is the empty folder. No other machine needs to have it,
+    /// so a job without files also starts in a cluster that was restored from a backup.
+    pub(crate) fn add_if_empty(&self, folder: Digest) -> Result<(), Error> {
+        let bytes = List::default().encode();
+        if folder != Digest::of(&bytes) {
+            return Ok(());
+        }
+        let (path, mut file) = self.create_temp_file()?;
+        io::Write::write_all(&mut file, &bytes).map_err(Error::io(&path))?;
+        self.put(&path, &file, folder)
+    }
+
     /// Counts this moment as a use of those of the folders that are complete.
     ///
     /// # Errors
