@@ -139,7 +139,7 @@ def text_service(model, percent=None, **components):
     folder = FOLDER / "texts" / model
     folder.mkdir(parents=True, exist_ok=True)
     (folder / "model.txt").write_text(model)
-    container = {"image": "busybox", "command": ["python3", "-c", SERVER]}
+    container = {"image": "python", "command": ["python3", "-c", SERVER]}
     storage = [{"name": "STORAGE_URI", "value": f"file://{folder}"}]
     predictor = {"containers": [{**container, "env": storage}]}
     if percent is not None:

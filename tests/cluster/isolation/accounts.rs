@@ -66,11 +66,12 @@ fn every_process_of_a_job_runs_as_its_account() {
     let own = node.run(EVE, Job::shell("own", 0, "touch ~/file && id -un && id -u")).ok();
     assert_has(&own.stdout, &["] muster-eve\n", "] 21"]);
 
-    // That account cannot write to the user's folder, so the job gets a copy although the node
-    // shares it.
+    // That account cannot write to the user's folder, but it owns the job's copy of the folder.
     fs::write(node.path("project-eve/work.sh"), "touch result && echo written")
         .expect("it is ours");
-    assert_has(&node.run(EVE, Job::new("copy", 0, &["sh", "work.sh"])).ok().stdout, &["written"]);
+    let copy = Job::new("copy", 0, &["sh", "work.sh"])
+        .with("/metadata/annotations/muster.dev~1workspace", "private".into());
+    assert_has(&node.run(EVE, copy).ok().stdout, &["written"]);
 }
 
 #[test]
