@@ -147,8 +147,8 @@ pub(crate) async fn run(
             ..Failure::transient(error.to_string())
         },
         Error::Impossible(_) => Failure::permanent(format!(
-            "its ranks would start from different files, because {error}. Start the agents with a \
-             --cut-off-after and resume the job, or use `--workspace shared`"
+            "its ranks would start from different files, because {error}. Restart the agents with \
+             `--cut-off-after 60s` and resume the job, or use `--workspace shared`"
         )),
         _ => Failure::transient(format!(
             "the files that the job has written cannot be copied to node {}: {error}",

@@ -58,7 +58,7 @@ fn advice_for(state: &State, namespace: &Namespace, name: &JobName) -> String {
         });
         format!("{}`muster get runs` lists the runs that are kept", current.unwrap_or_default())
     } else if let Some(run) = earlier {
-        format!("its last run is kept as {run}")
+        format!("the latest of its runs that is still kept is {run}")
     } else {
         format!("`muster get -n {namespace}` lists the jobs there")
     }
