@@ -54,7 +54,11 @@ fn outputs_can_be_fetched_before_and_after_an_upgrade() {
     for machine in machines.coordinators().chain(machines.agents()) {
         upgrade(&mut machines, machine);
         let copied = copy_outputs(&machines, muster_binary());
-        assert!(copied.code != 0 || copied.stdout == "2\n2\n", "{copied:#?}");
+        if copied.code == 0 {
+            assert_eq!(copied.stdout, "2\n2\n", "{copied:#?}");
+        } else {
+            assert!(copied.stderr.contains("upgrade"), "{copied:#?}");
+        }
     }
     check_outputs(&machines, muster_binary(), 2);
     drain_first_node(&machines, muster_binary(), 3);
