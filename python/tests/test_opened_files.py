@@ -340,7 +340,8 @@ def test_a_program_that_opens_a_forbidden_version_is_ended(run):
     with pytest.raises(subprocess.CalledProcessError) as ended:
         run.start("try: open('last.pt')\nexcept Exception: pass")
     assert ended.value.output == "not yours\n"
-    assert run.start("open('last.pt', 'w').write('own'); print(open('last.pt').read())")[0] == "own\n"
+    rewrite = "open('last.pt', 'w').write('own'); print(open('last.pt').read())"
+    assert run.start(rewrite)[0] == "own\n"
 
 
 @pytest.mark.parametrize(("rewrites", "unmatched"), [(3, 0), (500, 1)])
