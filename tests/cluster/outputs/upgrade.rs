@@ -50,15 +50,15 @@ fn outputs_can_be_fetched_before_and_after_an_upgrade() {
     check_outputs(&machines, &earlier, 1);
     drain_first_node(&machines, &earlier, 2);
 
-    // The releases encode files differently, so a copy may be refused, but never be partial.
+    // The releases encode files differently, so a copy may be refused. One that succeeds is whole.
     for machine in machines.coordinators().chain(machines.agents()) {
         upgrade(&mut machines, machine);
-        let copied = copy_outputs(&machines, muster_binary());
-        if copied.code == 0 {
-            assert_eq!(copied.stdout, "2\n2\n", "{copied:#?}");
-        } else {
-            assert!(copied.stderr.contains("upgrade"), "{copied:#?}");
-        }
+        // A copy also fails until the agents have connected again.
+        until("the copy succeeds or asks for an upgrade", || {
+            let copied = copy_outputs(&machines, muster_binary());
+            assert!(copied.code != 0 || copied.stdout == "2\n2\n", "{copied:#?}");
+            (copied.code == 0 || copied.stderr.contains("upgrade")).then_some(())
+        });
     }
     check_outputs(&machines, muster_binary(), 2);
     drain_first_node(&machines, muster_binary(), 3);
