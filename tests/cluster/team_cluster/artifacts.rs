@@ -253,8 +253,8 @@ fn artifacts_travel_from_a_folder_that_is_not_shared_but_its_workspace_is_refuse
         .on("node-2");
     let failed = start(&cluster, "it", &pipeline, &["--root=/var/lib/runs"]);
 
-    assert_eq!(output(&cluster, "it", "read"), "42");
     assert!(failed.stdout.contains("look: the workspace of its run"), "{failed:?}");
+    assert_eq!(output(&cluster, "it", "read"), "42");
 }
 
 #[test]

@@ -95,7 +95,20 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// If an entry cannot be read whole, or the output fails.
     pub fn write(&mut self, directory: BorrowedFd<'_>) -> io::Result<()> {
-        for found in muster_disk::walk_beneath(open(directory, ".", OFlags::PATH)?) {
+        self.write_walk(muster_disk::walk_beneath(open(directory, ".", OFlags::PATH)?))
+    }
+
+    /// Like [`Self::write`], but does not need `/proc`. The directory's owner can lead this walk
+    /// elsewhere, so the thread must have no more rights than the owner.
+    ///
+    /// # Errors
+    /// If an entry cannot be read whole, or the output fails.
+    pub fn write_confined(&mut self, directory: &Path) -> io::Result<()> {
+        self.write_walk(muster_disk::walk(directory))
+    }
+
+    fn write_walk(&mut self, walk: muster_disk::Walk) -> io::Result<()> {
+        for found in walk {
             let muster_disk::WalkEntry { path, relative, metadata } = found?;
             if metadata.is_file() {
                 // A pipe that has replaced the file must not block this thread.

@@ -185,7 +185,10 @@ impl StepFolders {
         runtime: &dyn Runtime,
         sender: &mut Sender,
     ) -> io::Result<()> {
-        self.read(namespace, path, runtime, |directory| sender.write(directory.as_fd()))
+        self.read(namespace, path, runtime, |directory, confined_path| match confined_path {
+            Some(path) => sender.write_confined(path),
+            None => sender.write(directory.as_fd()),
+        })
     }
 
     /// Returns the bytes in each entry of the folder that [`Self::send`] would send. Blocks.
@@ -194,7 +197,7 @@ impl StepFolders {
         folder: &wire::StepFolder,
         runtime: &dyn Runtime,
     ) -> io::Result<BTreeMap<String, u64>> {
-        self.read(&folder.namespace, &folder.path, runtime, |directory| {
+        self.read(&folder.namespace, &folder.path, runtime, |directory, _| {
             let mut sizes = BTreeMap::new();
             for entry in fs::read_dir(directory.path())? {
                 let entry = entry?;
@@ -210,24 +213,27 @@ impl StepFolders {
         })
     }
 
-    /// Calls `read` with the copy of a folder, or else with the original.
+    /// Calls `read` with the copy of a folder, or else with the original. If `read` runs with the
+    /// rights of the step's account, where `/proc` is hidden, it also gets the folder's path.
     fn read<T: Send>(
         &self,
         namespace: &str,
         path: &str,
         runtime: &dyn Runtime,
-        read: impl FnOnce(Directory) -> io::Result<T> + Send,
+        read: impl FnOnce(Directory, Option<&Path>) -> io::Result<T> + Send,
     ) -> io::Result<T> {
         let (namespace, folder) = parse(namespace, path)?;
         if let Some(copy) = self.find_copy(&namespace, folder) {
-            return read(open_step(&copy)?);
+            return read(open_step(&copy)?, None);
         }
         // A job chooses any other root, and so could name files that are not its own.
         let rights = match folder.in_claim() {
             Some(_) => None,
             None => self.rights_of_step(folder, runtime)?,
         };
-        access_files(rights.as_ref(), || read(self.open_original(&namespace, folder)?))?
+        let confined_path = rights.is_some().then(|| Path::new(folder.path));
+        let work = || read(self.open_original(&namespace, folder)?, confined_path);
+        access_files(rights.as_ref(), work)?
     }
 
     fn rights_of_step(
