@@ -317,10 +317,9 @@ fn a_gang_is_told_what_it_sees_and_a_notebook_follows_its_moved_home() {
         "run --name gang --nodes 2 --image python --volume results:/out -- sh gang.sh",
     );
     assert!(gang.stderr.contains("claim results is not shared between nodes"), "{gang:?}");
-    assert_eq!(
-        output_of(&cluster, "read", "ls /out").trim_end().rsplit(' ').next(),
-        Some("rank-0")
-    );
+    // The claim is gathered when the gang ends.
+    let listed = output_of(&cluster, "read", "ls /out");
+    assert!(listed.contains("rank-0") && listed.contains("rank-1"), "{listed}");
     run(&cluster, "delete gang");
     run(&cluster, "disk delete claim/results --all-nodes");
 
